@@ -14,8 +14,6 @@
 //!                     └────── a Kafka record batch, big-endian ──────────┘
 //! ```
 
-use std::error::Error;
-use std::fmt;
 use std::iter::FusedIterator;
 use std::ops::Range;
 
@@ -166,26 +164,35 @@ pub struct EntryHeader {
 }
 
 /// Why bytes are not a valid entry.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the fields' names say it")]
 pub enum EntryError {
     /// Fewer bytes than an entry of this size requires.
+    #[error("{have} of {need} entry bytes")]
     Incomplete { have: usize, need: usize },
     /// The checksum of the header does not match.
+    #[error("entry header checksum does not match")]
     HeaderCrc,
     /// A header with a valid checksum but the wrong magic number.
+    #[error("not an entry")]
     Magic,
     /// A version that is unknown to this crate.
+    #[error("entry version {version} is not known")]
     Version { version: u8 },
     /// A kind that is unknown to this crate.
+    #[error("entry kind {kind} is not known")]
     Kind { kind: u8 },
     /// A reserved field is not zero.
+    #[error("a reserved entry field is not zero")]
     Reserved,
     /// The body is shorter than its checksum or too long, or the number of offsets is invalid for the entry kind.
+    #[error("entry counts contradict each other")]
     Counts,
     /// The padding after the body is not zero.
+    #[error("entry padding is not zero")]
     Padding,
     /// The body is damaged, or belongs to another header.
+    #[error("entry body checksum is {computed:#010x}, header says {stored:#010x}")]
     BodyCrc { stored: u32, computed: u32 },
 }
 
@@ -427,26 +434,6 @@ impl<'a> Iterator for Entries<'a> {
 }
 
 impl FusedIterator for Entries<'_> {}
-
-impl fmt::Display for EntryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Incomplete { have, need } => write!(f, "{have} of {need} entry bytes"),
-            Self::HeaderCrc => f.write_str("entry header checksum does not match"),
-            Self::Magic => f.write_str("not an entry"),
-            Self::Version { version } => write!(f, "entry version {version} is not known"),
-            Self::Kind { kind } => write!(f, "entry kind {kind} is not known"),
-            Self::Reserved => f.write_str("a reserved entry field is not zero"),
-            Self::Counts => f.write_str("entry counts contradict each other"),
-            Self::Padding => f.write_str("entry padding is not zero"),
-            Self::BodyCrc { stored, computed } => {
-                write!(f, "entry body checksum is {computed:#010x}, header says {stored:#010x}")
-            }
-        }
-    }
-}
-
-impl Error for EntryError {}
 
 #[cfg(test)]
 mod tests {

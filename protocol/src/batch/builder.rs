@@ -1,8 +1,5 @@
 //! Builds a batch record by record, in a buffer that is reused.
 
-use std::error::Error;
-use std::fmt;
-
 use super::header::{
     BATCH_HEADER_BYTES, BatchFlags, BatchHeader, Compression, RECORDS_PER_BATCH_MAX,
     is_producer_in_range,
@@ -34,15 +31,18 @@ pub struct BatchBuilder {
 }
 
 /// Why a record was not added. The batch is unchanged.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the fields' names say it")]
 pub enum PushError {
     /// The batch is full: send it, then push the record again.
+    #[error("the batch is full")]
     Full,
     /// The record does not fit into any batch of this size.
+    #[error("a batch with this record has {bytes} bytes, above {bytes_max}")]
     TooLarge { bytes: usize, bytes_max: usize },
     /// The record's delta from the batch's first timestamp overflows 64 bits. Send the batch, then push the record
     /// again.
+    #[error("timestamps too far apart for one batch")]
     TimestampSpread,
 }
 
@@ -158,17 +158,3 @@ impl BatchBuilder {
         self.header = BatchHeader::BLANK;
     }
 }
-
-impl fmt::Display for PushError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Full => f.write_str("the batch is full"),
-            Self::TooLarge { bytes, bytes_max } => {
-                write!(f, "a batch with this record has {bytes} bytes, above {bytes_max}")
-            }
-            Self::TimestampSpread => f.write_str("timestamps too far apart for one batch"),
-        }
-    }
-}
-
-impl Error for PushError {}

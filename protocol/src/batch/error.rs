@@ -1,35 +1,44 @@
 //! Batch and record errors.
 
-use std::error::Error;
 use std::fmt;
 
 use super::header::Compression;
 use crate::error_code::ErrorCode;
 
 /// Why bytes are not a valid batch, or why its records cannot be read.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the fields' names say it")]
 pub enum BatchError {
     /// Shorter than a batch header.
+    #[error("a batch of {have} bytes has no header")]
     TooShort { have: usize },
     /// An unknown compression, an unknown attribute bit, or a flag that a producer may not set.
+    #[error("batch attributes {attributes:#06x} are not supported")]
     Attributes { attributes: u16 },
     /// Producer id, epoch or sequence is out of range, or a batch without a producer has an epoch or a sequence.
+    #[error("producer id, epoch or sequence is out of range")]
     Producer,
     /// The batch has no offsets, more than allowed, or fewer offsets than records. A producer's batch must not have
     /// more offsets than records either.
+    #[error("batch declares {count} records for {offsets} offsets")]
     Offsets { count: u32, offsets: u32 },
     /// More records than `records_len` bytes can hold.
+    #[error("batch declares {count} records in {records_len} bytes")]
     RecordCount { count: u32, records_len: u32 },
     /// The maximum timestamp in the header does not match the records.
+    #[error("batch timestamps contradict its records")]
     Timestamps,
     /// The checksum does not match: the batch was damaged in transit or on disk.
+    #[error("batch checksum is {computed:#010x}, header says {stored:#010x}")]
     Crc { stored: u32, computed: u32 },
     /// The record at this index is invalid.
+    #[error("record {index}: {fault}")]
     Record { index: u32, fault: RecordFault },
     /// Bytes follow the last record.
+    #[error("{bytes} bytes after the last record")]
     TrailingBytes { bytes: u64 },
     /// The records are compressed, and must be decompressed before they can be read.
+    #[error("records are compressed with {}", .compression.name())]
     Compressed { compression: Compression },
 }
 
@@ -63,33 +72,6 @@ impl BatchError {
     }
 }
 
-impl fmt::Display for BatchError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooShort { have } => write!(f, "a batch of {have} bytes has no header"),
-            Self::Attributes { attributes } => {
-                write!(f, "batch attributes {attributes:#06x} are not supported")
-            }
-            Self::Producer => f.write_str("producer id, epoch or sequence is out of range"),
-            Self::Offsets { count, offsets } => {
-                write!(f, "batch declares {count} records for {offsets} offsets")
-            }
-            Self::RecordCount { count, records_len } => {
-                write!(f, "batch declares {count} records in {records_len} bytes")
-            }
-            Self::Timestamps => f.write_str("batch timestamps contradict its records"),
-            Self::Crc { stored, computed } => {
-                write!(f, "batch checksum is {computed:#010x}, header says {stored:#010x}")
-            }
-            Self::Record { index, fault } => write!(f, "record {index}: {fault}"),
-            Self::TrailingBytes { bytes } => write!(f, "{bytes} bytes after the last record"),
-            Self::Compressed { compression } => {
-                write!(f, "records are compressed with {}", compression.name())
-            }
-        }
-    }
-}
-
 impl fmt::Display for RecordFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -103,5 +85,3 @@ impl fmt::Display for RecordFault {
         })
     }
 }
-
-impl Error for BatchError {}

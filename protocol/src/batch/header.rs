@@ -95,16 +95,9 @@ impl fmt::Display for Compression {
 }
 
 /// The name is not a compression codec.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("not a compression: expected none, gzip, snappy, lz4 or zstd")]
 pub struct UnknownCompression;
-
-impl fmt::Display for UnknownCompression {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("not a compression: expected none, gzip, snappy, lz4 or zstd")
-    }
-}
-
-impl std::error::Error for UnknownCompression {}
 
 impl FromStr for Compression {
     type Err = UnknownCompression;

@@ -14,7 +14,6 @@ mod tests;
 mod zstd;
 
 use std::borrow::Cow;
-use std::fmt;
 
 pub use self::excerpt::Excerpt;
 use crate::batch::{BATCH_HEADER_BYTES, BatchError, BatchView, Compression, Effort, RecordSummary};
@@ -32,13 +31,16 @@ const ZSTD_BLOCK_WORK: u64 = 4_000;
 const GZIP_BYTE_WORK: u64 = 24;
 
 /// Why a compressed batch cannot be decompressed. Its checksum is correct, so the producer built it that way.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PackFault {
     /// The records would exceed [`UNPACKED_BYTES_MAX`].
+    #[error("its records exceed {} MiB", UNPACKED_BYTES_MAX >> 20)]
     TooLarge,
     /// The data is not valid for its codec, is truncated, or has trailing bytes.
+    #[error("the compressed data is invalid")]
     Garbage,
     /// The decompressed records do not match the batch header.
+    #[error("its records are invalid: {0}")]
     Records(BatchError),
 }
 
@@ -193,17 +195,3 @@ impl Codec {
         result
     }
 }
-
-impl fmt::Display for PackFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooLarge => {
-                write!(f, "its records exceed {} MiB", UNPACKED_BYTES_MAX >> 20)
-            }
-            Self::Garbage => f.write_str("the compressed data is invalid"),
-            Self::Records(error) => write!(f, "its records are invalid: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for PackFault {}

@@ -1,7 +1,6 @@
 //! The faults and planned operations that can be applied to a broker in a cluster.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -15,25 +14,35 @@ use crate::{PATIENCE, until};
 
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(20);
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, strum::Display)]
 pub enum Fault {
     /// The broker is stopped with SIGTERM, and started again.
+    #[strum(to_string = "stop and start")]
     Restart,
     /// A lane's leadership is transferred to another broker.
+    #[strum(to_string = "transfer a lane from")]
     Transfer,
     /// The broker is drained, then undrained.
+    #[strum(to_string = "drain")]
     Drain,
     /// A new broker joins and takes over all of this broker's replicas. This broker is then removed and stopped.
+    #[strum(to_string = "replace")]
     Replace,
+    #[strum(to_string = "kill -9 of")]
     Kill,
+    #[strum(to_string = "freeze")]
     Pause,
     /// The broker is cut off from its peers in both directions.
+    #[strum(to_string = "cut off")]
     Isolate,
     /// The peers receive nothing from the broker.
+    #[strum(to_string = "drop packets from")]
     BlockOutgoing,
     /// The broker receives nothing from its peers.
+    #[strum(to_string = "drop packets to")]
     BlockIncoming,
     /// The broker's disk is full, or nearly full.
+    #[strum(to_string = "fill the disk of")]
     Fill,
 }
 
@@ -179,21 +188,4 @@ fn carry_out(brokers: &Brokers, operation: &Operation) -> Result<()> {
 
 fn admin(brokers: &Brokers) -> Result<Admin> {
     Ok(brokers.admin_client()?.admin().timeout(REQUEST_TIME_MAX))
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Restart => "stop and start",
-            Self::Transfer => "transfer a lane from",
-            Self::Drain => "drain",
-            Self::Replace => "replace",
-            Self::Kill => "kill -9 of",
-            Self::Pause => "freeze",
-            Self::Isolate => "cut off",
-            Self::BlockOutgoing => "drop packets from",
-            Self::BlockIncoming => "drop packets to",
-            Self::Fill => "fill the disk of",
-        })
-    }
 }

@@ -3,8 +3,6 @@
 //! If the same defect (a missing or damaged object) occurs twice in a row, an alarm is raised. The leader reports the
 //! alarm to the controller.
 
-use std::fmt;
-
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::Nanos;
 use corelog_protocol::backoff::Backoff;
@@ -16,22 +14,13 @@ use crate::step::LogConfig;
 /// Maximum backoff after failed uploads, in ticks.
 const PAUSE_TICKS_MAX: u64 = 16;
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UploadFailure {
+    #[error("{0}")]
     Bucket(BucketError),
     /// The log cannot read the entry with this LSN.
+    #[error("entry {} is unreadable on the broker's own disk: check that disk", .0.0)]
     Unreadable(Lsn),
-}
-
-impl fmt::Display for UploadFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Bucket(error) => write!(f, "{error}"),
-            Self::Unreadable(lsn) => {
-                write!(f, "entry {} is unreadable on the broker's own disk: check that disk", lsn.0)
-            }
-        }
-    }
 }
 
 #[derive(Debug, Default)]
