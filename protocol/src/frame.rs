@@ -12,7 +12,6 @@ use std::fmt;
 use std::ops::Range;
 
 use crate::checksum::crc32c;
-use crate::error_code::ErrorCode;
 use crate::layout::{pad8, put, u16_at, u32_at, u64_at};
 pub use crate::message::kinds::FrameKind;
 
@@ -230,19 +229,5 @@ impl FrameHeader {
         let range = self.payload_range();
         let need = range.end as u64;
         frame.get(range).ok_or(FrameError::Incomplete { have: frame.len(), need })
-    }
-}
-
-impl FrameError {
-    /// The error code to respond with before closing the connection or skipping the frame. `None` means that no
-    /// response is sent: either more bytes have to be read, or the peer speaks a different protocol and the connection
-    /// is just closed.
-    pub const fn code(&self) -> Option<ErrorCode> {
-        match self {
-            Self::Incomplete { .. } | Self::HeaderCrc | Self::Magic => None,
-            Self::Unsupported(_) => Some(ErrorCode::Unsupported),
-            Self::TooLarge { .. } => Some(ErrorCode::FrameTooLarge),
-            Self::ControlCrc { .. } => Some(ErrorCode::Malformed),
-        }
     }
 }

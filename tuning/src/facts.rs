@@ -19,8 +19,6 @@ const BLOCK_BYTES: usize = 4096;
 /// Facts about the kernel, and the limits of this process.
 #[derive(Clone, Debug)]
 pub struct HostFacts {
-    /// Release of the kernel, as `uname -r` prints it.
-    pub kernel: String,
     /// Soft limit on locked memory. `u64::MAX` means unlimited.
     pub memlock_bytes: u64,
     /// Whether the process has CAP_IPC_LOCK, in which case the locked memory limit does not apply.
@@ -34,9 +32,7 @@ pub struct HostFacts {
 impl HostFacts {
     /// Collects the facts for the calling thread.
     pub fn gather() -> Self {
-        let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         Self {
-            kernel: kernel.trim().to_owned(),
             memlock_bytes: getrlimit(Resource::Memlock).current.unwrap_or(u64::MAX),
             may_lock_any: capabilities(None)
                 .is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK)),

@@ -332,11 +332,6 @@ impl Exchange {
         !self.broker.mailbox().calls.is_empty()
     }
 
-    /// The `client.id` from the request header.
-    pub fn client_id(&self) -> &str {
-        self.broker.client_id()
-    }
-
     /// Stores the result of a call for the next poll.
     pub fn on_result(
         &mut self,

@@ -1,7 +1,7 @@
 //! Shard settings and properties that never change at runtime.
 
 use corelog_base::io::connection::ListenerName;
-use corelog_protocol::ids::{BrokerId, ClusterId, ShardId};
+use corelog_protocol::ids::{ClusterId, ShardId};
 
 /// The operator's settings for Kafka clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,7 +24,6 @@ impl Default for Settings {
 #[derive(Clone, Copy, Debug)]
 pub struct Identity {
     pub cluster: ClusterId,
-    pub broker: BrokerId,
     pub shard: ShardId,
     /// Number of shards on this broker.
     pub shards: u16,

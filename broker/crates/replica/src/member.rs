@@ -153,10 +153,6 @@ impl Replica {
         self.actions.pop_front()
     }
 
-    pub fn lane(&self) -> LaneId {
-        self.lane
-    }
-
     pub fn view(&self) -> &LaneView {
         &self.view
     }

@@ -46,23 +46,6 @@ pub enum LaneReport {
 }
 
 impl LaneReport {
-    pub fn lane(&self) -> LaneId {
-        match self {
-            Self::FenceAnswered(answer) => answer.lane,
-            Self::Progress(progress) => progress.lane,
-            Self::Load(load) => load.lane,
-            Self::Files(usage) => usage.lane,
-            Self::Deleted(usage) => usage.lane,
-            Self::Disks(_) => LaneId::METADATA,
-            Self::SteppedDown { lane, .. }
-            | Self::DiskMoveEnded { lane, .. }
-            | Self::Reassigned { lane, .. }
-            | Self::LostOffsetsSkipped { lane, .. }
-            | Self::TransferOffered { lane, .. }
-            | Self::TransferReady { lane, .. } => *lane,
-        }
-    }
-
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::new(FORMAT, self.tag());
         self.write_fields(&mut writer);

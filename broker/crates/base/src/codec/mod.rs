@@ -134,10 +134,6 @@ impl<'a> Reader<'a> {
     pub fn get_if<T: Field>(&mut self, is_valid: impl Fn(&T) -> bool) -> Result<T, DecodeError> {
         Some(self.get()?).filter(is_valid).ok_or(DecodeError)
     }
-    /// Reads `count` elements.
-    pub fn items<T: Field>(&mut self, count: u32) -> Result<Vec<T>, DecodeError> {
-        (0..count).map(|_| self.get()).collect()
-    }
     pub fn u8(&mut self) -> Result<u8, DecodeError> {
         self.take().map(u8::from_le_bytes)
     }

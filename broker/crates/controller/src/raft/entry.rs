@@ -53,17 +53,6 @@ fn read_positive(reader: &mut Reader<'_>) -> Result<u64, DecodeError> {
     read_number(reader).and_then(|number| if number > 0 { Ok(number) } else { Err(DecodeError) })
 }
 
-impl LogEntry {
-    /// Approximate encoded size in bytes.
-    pub fn bytes(&self) -> usize {
-        match &self.payload {
-            Payload::Noop => 17,
-            Payload::Command(command) => 21 + command.len(),
-            Payload::Members(changes) => 21 + 9 * changes.len(),
-        }
-    }
-}
-
 fields!(LogEntry { index(read_positive), term(read_positive), payload(read_payload) });
 fields!(Snapshot { index(read_positive), term(read_positive), members, image });
 

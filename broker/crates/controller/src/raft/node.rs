@@ -258,10 +258,6 @@ impl RaftNode {
         node
     }
 
-    pub fn id(&self) -> ReplicaId {
-        self.config.id
-    }
-
     pub fn status(&self) -> Status {
         self.status
     }

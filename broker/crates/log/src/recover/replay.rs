@@ -142,7 +142,6 @@ impl Recovery {
                 epoch: header.epoch,
                 kind: header.kind.to_wire(),
                 partition: header.partition,
-                append_time: header.append_time,
                 body: cx.io.memory.copy_in(&body),
             }));
         }

@@ -248,7 +248,6 @@ pub struct Replayed {
     pub epoch: Epoch,
     pub kind: u8,
     pub partition: PartitionId,
-    pub append_time: i64,
     /// The body, with a verified CRC. The receiver owns a reference to its slot.
     pub body: Piece,
 }

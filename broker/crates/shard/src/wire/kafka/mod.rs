@@ -139,7 +139,6 @@ fn surroundings<'a>(
     let config = &*cx.config;
     let identity = Identity {
         cluster: config.cluster,
-        broker: config.broker,
         shard: config.shard,
         shards: config.shards,
         listener,
