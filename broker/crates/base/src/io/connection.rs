@@ -1,7 +1,7 @@
 //! A shard's connections, as identified by the driver and the state machines.
 
 use std::fmt;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use corelog_protocol::ids::BrokerId;
 
@@ -24,6 +24,14 @@ pub struct RemoteAddr {
 }
 
 impl RemoteAddr {
+    pub fn new(address: SocketAddr) -> Self {
+        let ip = match address.ip() {
+            IpAddr::V4(ip) => ip.to_ipv6_mapped(),
+            IpAddr::V6(ip) => ip,
+        };
+        Self { address: ip.octets(), port: address.port() }
+    }
+
     pub fn socket_address(self) -> SocketAddr {
         SocketAddr::new(Ipv6Addr::from(self.address).to_canonical(), self.port)
     }

@@ -2,7 +2,7 @@
 //! closes.
 
 use std::future::poll_fn;
-use std::net::{IpAddr, Shutdown, SocketAddr};
+use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::pin::Pin;
 use std::rc::Rc;
@@ -40,7 +40,7 @@ impl Inner {
         transport: Transport,
         handshake: Duration,
     ) {
-        let peer = remote_addr(peer);
+        let peer = RemoteAddr::new(peer);
         let listener = self.listener_names.of_socket(&stream.socket);
         let handshake = Nanos::from_millis(handshake.as_millis() as u64);
         let accepted = |conn| Accepted { conn, peer, transport, listener, handshake };
@@ -131,14 +131,6 @@ pub async fn check_progress_loop(core: Rc<Core>) {
             yield_if_due().await;
         }
     }
-}
-
-fn remote_addr(address: SocketAddr) -> RemoteAddr {
-    let octets = match address.ip() {
-        IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
-        IpAddr::V6(ip) => ip.octets(),
-    };
-    RemoteAddr { address: octets, port: address.port() }
 }
 
 impl Inner {

@@ -105,11 +105,6 @@ impl Partition {
     }
 
     #[inline]
-    pub fn has_readers_waiting(&self) -> bool {
-        self.is_watched || !self.waiters.is_empty()
-    }
-
-    #[inline]
     pub fn retain_waiters(&mut self, keep: impl FnMut(&Waiter) -> bool) {
         self.waiters.retain(keep);
     }

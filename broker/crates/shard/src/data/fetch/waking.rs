@@ -28,7 +28,7 @@ impl Fetches {
         partition: PartitionId,
         bytes: u32,
     ) {
-        if partitions.get(partition).is_some_and(|local| local.has_readers_waiting()) {
+        if partitions.get(partition).is_some_and(|local| local.has_consumers()) {
             self.wake_readers(partitions, partition, bytes);
         }
     }

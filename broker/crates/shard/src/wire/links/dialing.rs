@@ -1,6 +1,6 @@
 //! Outbound links: dialing, and redialing after a link is lost.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use corelog_base::io::connection::{Conn, DialId, RemoteAddr, Transport};
 use corelog_base::io::time::{Monotonic, Nanos};
@@ -115,7 +115,7 @@ impl Links {
 
     /// Whether this address belongs to a host that runs a known broker.
     pub fn is_host_of_broker(&self, cx: &Cx<'_>, peer: RemoteAddr) -> bool {
-        let is_there = |address: &SocketAddr| peer_of(*address).address == peer.address;
+        let is_there = |address: &SocketAddr| RemoteAddr::new(*address).address == peer.address;
         cx.config.cluster_brokers.iter().filter_map(|(_, address)| address.as_ref()).any(is_there)
             || self.links.values().any(|link| link.addresses.iter().any(is_there))
     }
@@ -145,7 +145,7 @@ impl Links {
         };
         link.state = LinkState::Handshake { conn };
         let (broker, shard) = peer_shard;
-        let mut session = Session::new(cx, conn, peer_of(link.address), Transport::Plain);
+        let mut session = Session::new(cx, conn, RemoteAddr::new(link.address), Transport::Plain);
         session.role = Role::Dialed { broker, shard };
         cx.effects.push(Effect::Prioritize { conn });
         sessions.insert(session);
@@ -196,12 +196,4 @@ impl Links {
             sessions.close(cx, conn, false);
         }
     }
-}
-
-fn peer_of(address: SocketAddr) -> RemoteAddr {
-    let octets = match address.ip() {
-        IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
-        IpAddr::V6(ip) => ip.octets(),
-    };
-    RemoteAddr { address: octets, port: address.port() }
 }
