@@ -1,7 +1,8 @@
 //! The tiered storage metrics. They are absent while the cluster has no bucket.
 
 use corelog::bucket::{BucketState, BucketStatusReply};
-use corelog_health::bucket::{BucketReport, LaneUse, RequestCounts};
+use corelog_base::io::bucket::RequestCounts;
+use corelog_health::bucket::{BucketReport, LaneUse};
 
 use super::exposition::Exposition;
 use super::families;

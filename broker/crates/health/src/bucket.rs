@@ -1,6 +1,7 @@
 //! The tiered storage status: the bucket's record in the metadata, and the activity that the brokers report.
 
 use corelog_base::codec::{fields, read_optional, write_optional};
+use corelog_base::io::bucket::RequestCounts;
 use corelog_base::io::time::Wall;
 use corelog_controller::State;
 use corelog_controller::bucket::{BucketCondition, BucketRole, DefectStage};
@@ -29,18 +30,6 @@ pub struct LaneUse {
     pub history_bytes: u64,
     pub backup_bytes: u64,
     pub evicted_partitions: u32,
-}
-
-/// The numbers of bucket requests since the broker started.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct RequestCounts {
-    pub puts: u64,
-    pub gets: u64,
-    pub lists: u64,
-    pub deleted_objects: u64,
-    pub put_bytes: u64,
-    pub get_bytes: u64,
-    pub failures: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -73,18 +62,6 @@ impl BucketReport {
     }
 }
 
-impl RequestCounts {
-    fn add(&mut self, other: Self) {
-        self.puts = self.puts.saturating_add(other.puts);
-        self.gets = self.gets.saturating_add(other.gets);
-        self.lists = self.lists.saturating_add(other.lists);
-        self.deleted_objects = self.deleted_objects.saturating_add(other.deleted_objects);
-        self.put_bytes = self.put_bytes.saturating_add(other.put_bytes);
-        self.get_bytes = self.get_bytes.saturating_add(other.get_bytes);
-        self.failures = self.failures.saturating_add(other.failures);
-    }
-}
-
 fields!(BucketReport {
     lanes,
     requests,
@@ -93,7 +70,6 @@ fields!(BucketReport {
     keeper(read_optional, write_optional)
 });
 fields!(LaneUse { lane, backlog_bytes, history_bytes, backup_bytes, evicted_partitions });
-fields!(RequestCounts { puts, gets, lists, deleted_objects, put_bytes, get_bytes, failures });
 fields!(FailedRead { partition, offset, cause, is_defect });
 fields!(KeeperReport {
     point_failure(read_optional, write_optional),

@@ -16,6 +16,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use corelog_base::io::bucket::{
     BucketDone, BucketError, BucketErrorKind, BucketRequest, BucketResult, ListedObject,
+    RequestCounts,
 };
 use corelog_base::io::disk::OpId;
 
@@ -50,18 +51,6 @@ pub struct PendingRequest {
     pub request: BucketRequest,
 }
 
-/// The requests issued so far, not counting the driver's retries.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct BucketCounts {
-    pub puts: u64,
-    pub gets: u64,
-    pub lists: u64,
-    pub deleted_objects: u64,
-    pub put_bytes: u64,
-    pub get_bytes: u64,
-    pub failures: u64,
-}
-
 #[derive(Debug, Default)]
 struct Calls {
     queued: Vec<Call>,
@@ -70,7 +59,7 @@ struct Calls {
     turns: VecDeque<Object>,
     in_flight: BTreeMap<OpId, Awaited>,
     issued: u64,
-    counts: BucketCounts,
+    counts: RequestCounts,
     wanted_bytes: u64,
 }
 
@@ -135,7 +124,7 @@ impl Bucket {
         error.kind != BucketErrorKind::Unavailable && self.is_given_up(object)
     }
 
-    pub fn counts(&self) -> BucketCounts {
+    pub fn counts(&self) -> RequestCounts {
         self.calls.borrow().counts
     }
 

@@ -38,7 +38,7 @@ mod semaphore;
 mod upload;
 pub mod usage;
 
-pub use bucket::{Bucket, BucketCounts, PendingRequest};
+pub use bucket::{Bucket, PendingRequest};
 pub use catalog::{Catalog, CatalogRef, Page, Table};
 pub use damage::{IntactEntry, confirmed, intact_entries};
 pub use expiry::{AgeTest, Expiring, find_log_starts};

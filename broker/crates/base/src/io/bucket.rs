@@ -8,6 +8,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::codec::fields;
+
 /// Timeout for a request, including all its retries.
 pub const REQUEST_SECONDS_MAX: u64 = 60;
 /// Timeout for a read. It is shorter because a client is waiting, and Kafka clients time out after 30 s.
@@ -67,6 +69,32 @@ pub enum BucketErrorKind {
     /// object.
     Unavailable,
 }
+
+/// The numbers of bucket requests since the broker started, not counting the driver's retries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct RequestCounts {
+    pub puts: u64,
+    pub gets: u64,
+    pub lists: u64,
+    pub deleted_objects: u64,
+    pub put_bytes: u64,
+    pub get_bytes: u64,
+    pub failures: u64,
+}
+
+impl RequestCounts {
+    pub fn add(&mut self, other: Self) {
+        self.puts = self.puts.saturating_add(other.puts);
+        self.gets = self.gets.saturating_add(other.gets);
+        self.lists = self.lists.saturating_add(other.lists);
+        self.deleted_objects = self.deleted_objects.saturating_add(other.deleted_objects);
+        self.put_bytes = self.put_bytes.saturating_add(other.put_bytes);
+        self.get_bytes = self.get_bytes.saturating_add(other.get_bytes);
+        self.failures = self.failures.saturating_add(other.failures);
+    }
+}
+
+fields!(RequestCounts { puts, gets, lists, deleted_objects, put_bytes, get_bytes, failures });
 
 impl BucketRequest {
     /// The object or folder that an error names.

@@ -10,13 +10,12 @@ use corelog_base::io::memory::Memory;
 use corelog_base::io::time::{Nanos, Now};
 use corelog_controller::membership::broker_of;
 use corelog_health::activity::ShardTotals;
-use corelog_health::bucket::{BucketReport, FailedRead, KeeperReport, LaneUse, RequestCounts};
+use corelog_health::bucket::{BucketReport, FailedRead, KeeperReport, LaneUse};
 use corelog_health::observation::{ClusterFacts, Depth, Follower, Observation, Totals};
 use corelog_health::report::{Fault, Membership};
 use corelog_log::FreedEarly;
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId};
 use corelog_protocol::message::SlowRequests;
-use corelog_remote_log::BucketCounts;
 use corelog_replica::Traffic;
 
 use super::ShardState;
@@ -122,10 +121,7 @@ impl ShardState {
 
     fn bucket_report(&self, cx: &Cx<'_>) -> Option<BucketReport> {
         cx.view.state().bucket()?;
-        let BucketCounts { puts, gets, lists, deleted_objects, put_bytes, get_bytes, failures } =
-            cx.bucket.counts();
-        let requests =
-            RequestCounts { puts, gets, lists, deleted_objects, put_bytes, get_bytes, failures };
+        let requests = cx.bucket.counts();
 
         let leading = self.controller.as_ref().filter(|controller| controller.is_leading());
         let keeper =
