@@ -376,9 +376,7 @@ impl BrokerReport {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let mut writer = Writer::new(FORMAT, 0);
-        writer.put(self);
-        writer.finish()
+        codec::encode_value(FORMAT, self)
     }
 
     /// Ignores bytes after the known fields, so that later versions can add more.

@@ -1,6 +1,6 @@
 //! A replica's reports to the controller, which is the leader of the metadata group.
 
-use corelog_base::codec::{DecodeError, Reader, Variants, Writer, variants};
+use corelog_base::codec::{self, DecodeError, variants};
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId};
 
 use super::load::LaneLoad;
@@ -47,17 +47,13 @@ pub enum LaneReport {
 
 impl LaneReport {
     pub fn encode(&self) -> Vec<u8> {
-        let mut writer = Writer::new(FORMAT, self.tag());
-        self.write_fields(&mut writer);
-        writer.finish()
+        codec::encode(FORMAT, &(), self)
     }
 
     /// # Errors
     /// If the bytes were not written by `encode`.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
-        let report = Self::read_fields(tag, &mut reader)?;
-        reader.finish().map(|()| report)
+        codec::decode(FORMAT, bytes).map(|((), report)| report)
     }
 }
 

@@ -232,6 +232,20 @@ pub fn decode<H: Field, V: Variants>(format: u8, body: &[u8]) -> Result<(H, V), 
     reader.finish().map(|()| decoded)
 }
 
+/// Encodes a body that holds a single value, with the tag 0.
+pub fn encode_value(format: u8, value: &impl Field) -> Vec<u8> {
+    let mut writer = Writer::new(format, 0);
+    writer.put(value);
+    writer.finish()
+}
+
+/// Decodes a body written by [`encode_value`]. The tag is ignored.
+pub fn decode_value<T: Field>(format: u8, body: &[u8]) -> Result<T, DecodeError> {
+    let (_, mut reader) = Reader::new(body, format)?;
+    let value = reader.get()?;
+    reader.finish().map(|()| value)
+}
+
 /// Implements [`Field`] for a struct: `fields!(Type { first, second })`, with the fields in encoding order.
 ///
 /// - `name(read)` decodes a field with its own function, for example to check a range.

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use corelog_base::account::{APPLICATION_BYTES_MAX, Account};
-use corelog_base::codec::{DecodeError, Reader, Writer, fields, read_optional, write_optional};
+use corelog_base::codec::{self, DecodeError, fields, read_optional, write_optional};
 use corelog_protocol::ids::{PartitionId, ProducerId};
 
 const FORMAT: u8 = 1;
@@ -102,17 +102,13 @@ impl OwnerList {
 
 impl OwnersImage {
     pub fn encode(&self) -> Vec<u8> {
-        let mut writer = Writer::new(FORMAT, 0);
-        writer.put(self);
-        writer.finish()
+        codec::encode_value(FORMAT, self)
     }
 
     /// # Errors
     /// The bytes are damaged.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (_, mut reader) = Reader::new(bytes, FORMAT)?;
-        let image = reader.get()?;
-        reader.finish().map(|()| image)
+        codec::decode_value(FORMAT, bytes)
     }
 }
 

@@ -17,8 +17,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use corelog_base::account::Account;
 use corelog_base::codec::{
-    self, DecodeError, Field, Reader, Writer, fields, read_offset, read_optional, variants,
-    write_optional,
+    self, DecodeError, Reader, Writer, fields, read_offset, read_optional, variants, write_optional,
 };
 use corelog_base::io::time::Wall;
 use corelog_base::producer::{ProducerEpoch, read_owner, write_owner};
@@ -176,17 +175,13 @@ impl TransactionsImage {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let mut writer = Writer::new(FORMAT, 0);
-        self.write(&mut writer);
-        writer.finish()
+        codec::encode_value(FORMAT, self)
     }
 
     /// # Errors
     /// The bytes are damaged.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (_, mut reader) = Reader::new(bytes, FORMAT)?;
-        let image = reader.get()?;
-        reader.finish().map(|()| image)
+        codec::decode_value(FORMAT, bytes)
     }
 }
 

@@ -9,9 +9,7 @@
 //! A batch is its length as u32, then its bytes. `log/FORMAT.md` describes the handover.
 
 use bytes::Bytes;
-use corelog_base::codec::{
-    DecodeError, Reader, Writer, fields, read_offset, read_optional, write_optional,
-};
+use corelog_base::codec::{self, DecodeError, fields, read_offset, read_optional, write_optional};
 use corelog_base::io::time::Wall;
 use corelog_log::Handover;
 use corelog_protocol::ids::{Epoch, Offset, PartitionId};
@@ -57,15 +55,11 @@ pub(super) struct Jump {
 
 impl Chunk {
     pub fn encode(&self) -> Vec<u8> {
-        let mut writer = Writer::new(FORMAT, 0);
-        writer.put(self);
-        writer.finish()
+        codec::encode_value(FORMAT, self)
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (_, mut reader) = Reader::new(bytes, FORMAT)?;
-        let chunk = reader.get()?;
-        reader.finish().map(|()| chunk)
+        codec::decode_value(FORMAT, bytes)
     }
 }
 
