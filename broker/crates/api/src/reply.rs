@@ -154,7 +154,7 @@ impl Payload {
     /// Drops the entries, and releases their pieces.
     pub fn release(self, memory: &mut dyn Memory) {
         if let Self::Pooled(pieces) = self {
-            pieces.into_iter().for_each(|piece| memory.release(piece.slot));
+            memory.release_all(pieces);
         }
     }
 }

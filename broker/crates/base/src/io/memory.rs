@@ -135,6 +135,14 @@ pub trait Memory {
     }
 }
 
+impl dyn Memory + '_ {
+    /// Releases one reference for each piece.
+    #[inline]
+    pub fn release_all(&mut self, pieces: impl IntoIterator<Item = Piece>) {
+        pieces.into_iter().for_each(|piece| self.release(piece.slot));
+    }
+}
+
 /// Size of the slot that is allocated for a request of `bytes`: a power of two, at least 4 KiB. Rounding up wastes less
 /// than half a slot and keeps the number of free lists small.
 pub const fn slot_bytes(bytes: usize) -> usize {

@@ -123,7 +123,7 @@ impl TopicList {
 
     /// Releases the list's buffers. Responses that are still being sent hold their own references.
     pub fn release(self, memory: &mut dyn Memory) {
-        self.encoded.pieces.into_iter().for_each(|piece| memory.release(piece.slot));
+        memory.release_all(self.encoded.pieces);
     }
 }
 

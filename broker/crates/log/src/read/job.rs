@@ -19,7 +19,6 @@ use super::page_cache::blocks_of;
 use super::partition::{Question, Verdict};
 use super::{
     IndexSearch, Job, PIECE_BYTES, READ_ENDS_MAX, ReadContext, ReadEnd, ReadOutcome, Reads, Target,
-    release_all,
 };
 use crate::format::blocks;
 use crate::format::footer::IndexEntry;
@@ -471,7 +470,7 @@ impl Reads {
         let Some(mut job) = self.remove(cx, at) else { return };
         let Target::Lane(selection) = &job.target else { return };
         if !matches!(answer, LaneRead::Ready { .. }) {
-            release_all(cx.io.memory, &mut job.pieces);
+            cx.io.memory.release_all(job.pieces.drain(..));
         }
         if let LaneRead::Unreadable { .. } = answer {
             cx.common.counters.reads_corrupt += 1;
@@ -488,7 +487,7 @@ impl Reads {
         cx.io.memory.release(job.part.slot);
         job.cursor.release(cx.io.memory);
         if job.is_canceled {
-            release_all(cx.io.memory, &mut job.pieces);
+            cx.io.memory.release_all(job.pieces.drain(..));
             return None;
         }
         Some(job)

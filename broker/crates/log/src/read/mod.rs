@@ -519,9 +519,3 @@ fn hand_out(memory: &mut dyn Memory, piece: Piece, pieces: &mut Vec<Piece>) {
     memory.retain(piece.slot);
     pieces.push(piece);
 }
-
-pub fn release_all(memory: &mut dyn Memory, pieces: &mut Vec<Piece>) {
-    for piece in pieces.drain(..) {
-        memory.release(piece.slot);
-    }
-}

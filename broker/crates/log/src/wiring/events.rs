@@ -9,7 +9,6 @@ use corelog_protocol::ids::Lsn;
 
 use crate::Log;
 use crate::clean::RewriteContext;
-use crate::read::release_all;
 use crate::step::{Io, LaneRead, LogEvent, LogFailure, Purpose, ReadId};
 
 impl Log {
@@ -131,7 +130,7 @@ impl Log {
         read: ReadId,
         from: Lsn,
         answer: LaneRead,
-        mut pieces: Vec<Piece>,
+        pieces: Vec<Piece>,
     ) {
         let Self { common, reads, tail, writer, segments, partitions, compactor, damage, .. } =
             self;
@@ -152,7 +151,7 @@ impl Log {
             if let Some(corrupt) = rewrite.on_read(cx, answer, &pieces) {
                 damage.on_corrupt(common, segments, corrupt);
             }
-            release_all(io.memory, &mut pieces);
+            io.memory.release_all(pieces);
             return;
         }
 
@@ -161,7 +160,7 @@ impl Log {
         }
         if damage.scrub().is_reading(read) {
             // The read has verified the checksums, which is all that the scrub needs.
-            release_all(io.memory, &mut pieces);
+            io.memory.release_all(pieces);
             damage.on_scrub_read(common, segments, answer, io.now.monotonic);
             self.manifest.on_scrubbed(io.now.monotonic, damage.scrub().position());
         } else if self.uploader.read() == Some(read) {

@@ -19,7 +19,6 @@ use crate::Log;
 use crate::compact::Compactor;
 use crate::read::{
     BucketReads, ColdFetch, ReadContext, ReadOutcome, Reads, TimestampFilter, is_only_on_disk,
-    release_all,
 };
 use crate::step::{ColdSource, Io, LaneRead, LoadId, LogEvent, Lookup, Read, ReadId, Requester};
 
@@ -340,7 +339,7 @@ impl Log {
         }
         if cx.tail.housekeeping.tier.is_some() && has_evicted_transaction(&cx, &pieces) {
             answer = Read::Failed;
-            release_all(cx.io.memory, &mut pieces);
+            cx.io.memory.release_all(pieces.drain(..));
         }
         cx.common.events.push_back(LogEvent::ReadDone { read, answer, pieces });
     }

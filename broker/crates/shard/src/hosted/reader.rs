@@ -85,7 +85,7 @@ impl Reader {
         }
         let read = lane.fall_back_to_bucket(partition, read);
         *self = Self::after(cx, lane, partition, from, read, &pieces);
-        pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
+        cx.memory.release_all(pieces);
     }
 
     /// Returns a reader for these positions in the segment that contains the offset `from`. Used by the queues. Returns

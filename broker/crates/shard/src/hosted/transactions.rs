@@ -184,7 +184,7 @@ impl Coordinators {
         if let Some(hosted) = self.by_id.get_mut(&partition) {
             hosted.host.on_read(cx, lane, id, read, &pieces);
         }
-        pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
+        cx.memory.release_all(pieces);
     }
 
     /// Returns a lane in which a coordinator partition's replay has hit a corrupt entry since the last call.

@@ -120,7 +120,7 @@ impl Comparisons {
             cx.offload(&known.account, key.owner, input_bytes, task);
             known.stage = Stage::Comparing(verdict);
         }
-        pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
+        cx.memory.release_all(pieces);
     }
 }
 

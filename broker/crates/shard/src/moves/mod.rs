@@ -179,7 +179,7 @@ impl MoveRequests {
                 export.on_read(cx, &mut lanes[lane], id, read, &pieces);
             }
         }
-        pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
+        cx.memory.release_all(pieces);
     }
 
     /// Reports the moves from this shard's lanes that no client is working on.

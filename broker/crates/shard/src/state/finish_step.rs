@@ -248,9 +248,7 @@ impl ShardState {
                 self.inspector.comparisons.on_read(cx, number, answer, pieces)
             }
             None => {
-                for piece in pieces {
-                    cx.memory.release(piece.slot);
-                }
+                cx.memory.release_all(pieces);
             }
         }
     }

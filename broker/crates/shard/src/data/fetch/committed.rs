@@ -51,7 +51,7 @@ pub fn select(
         kept_bytes += pieces[at].len;
         if cut_bytes > 0 {
             let end = at + usize::from(pieces[at].len > 0);
-            pieces.drain(end..).for_each(|piece| memory.release(piece.slot));
+            memory.release_all(pieces.drain(end..));
             break;
         }
     }

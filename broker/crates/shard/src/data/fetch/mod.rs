@@ -422,9 +422,7 @@ impl FetchHandler<'_> {
                 if exceeds_reserve || job.bytes > 0 && whole > job.reply_bytes_max(cx) {
                     // The entry is too large for the rest of this reply. The next fetch starts with it.
                     job.is_full = true;
-                    for piece in job.pieces.drain(before..) {
-                        cx.memory.release(piece.slot);
-                    }
+                    cx.memory.release_all(job.pieces.drain(before..));
                     let result =
                         if exceeds_reserve { job.without_room(bounds) } else { Ok(bounds) };
                     self.add_result(id, partition, result, 0, None);
@@ -552,9 +550,7 @@ impl FetchHandler<'_> {
             });
 
         // A long poll holds no records, because records pin their buffers. The next pass reads the records again.
-        for piece in job.pieces.drain(..) {
-            cx.memory.release(piece.slot);
-        }
+        cx.memory.release_all(job.pieces.drain(..));
         // Bytes that were committed between the slices of this pass have already been subtracted.
         job.missing_bytes = job.missing_bytes.saturating_sub(job.bytes as u64);
         job.bytes = 0;
@@ -608,9 +604,7 @@ impl FetchHandler<'_> {
         pieces: Vec<Piece>,
     ) -> Option<DamagedRead> {
         let Some(job) = self.fetches.jobs.get_mut(id) else {
-            for piece in pieces {
-                cx.memory.release(piece.slot);
-            }
+            cx.memory.release_all(pieces);
             return None;
         };
 
@@ -643,9 +637,7 @@ impl FetchHandler<'_> {
             _ => {
                 // The partition was deleted or moved meanwhile, or this replica stopped serving reads.
                 let job = self.fetches.jobs.get_mut(id).expect("looked up above");
-                for piece in job.pieces.drain(before..) {
-                    cx.memory.release(piece.slot);
-                }
+                cx.memory.release_all(job.pieces.drain(before..));
                 let code = match cx.view.state().topic_of(partition) {
                     Some(_) => ErrorCode::NotLeader,
                     None => code_for(job.read_role, ErrorCode::UnknownPartition),
@@ -689,7 +681,7 @@ impl FetchHandler<'_> {
             FetchWait::Disk(_, None) | FetchWait::No => {}
         }
         let job = self.fetches.remove(cx, id)?;
-        job.pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
+        cx.memory.release_all(job.pieces);
         Some(job.caller)
     }
 }

@@ -234,7 +234,7 @@ impl Groups {
         if let Some(host) = self.hosts.get_mut(&partition) {
             host.on_read(cx, lane, id, read, &pieces);
         }
-        pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
+        cx.memory.release_all(pieces);
     }
 
     /// Returns a lane in which a coordinator partition's replay has hit a corrupt entry since the last call.

@@ -160,7 +160,7 @@ impl Queues {
                 None => host.on_read(cx, lane, id, read, &pieces),
             }
         }
-        pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
+        cx.memory.release_all(pieces);
         self.wake(partition, cx.now.monotonic);
     }
 

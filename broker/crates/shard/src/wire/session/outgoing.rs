@@ -131,9 +131,7 @@ impl Outgoing {
     /// Called when the connection is closed. Drops the queue and releases its buffers.
     pub fn release(&mut self, memory: &mut dyn Memory) {
         self.close_slot(memory);
-        for piece in self.pieces.drain(..) {
-            memory.release(piece.slot);
-        }
+        memory.release_all(self.pieces.drain(..));
         self.pieces_bytes = 0;
         self.sends.clear();
         self.unsent_bytes = 0;

@@ -208,7 +208,7 @@ impl Sessions {
                 outgoing.frame(cx.memory, bytes.len()).copy_from_slice(bytes);
                 pieces.into_iter().for_each(|piece| outgoing.payload(cx.memory, piece));
             }
-            None => pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot)),
+            None => cx.memory.release_all(pieces),
         }
         self.encoder = encoder;
     }
