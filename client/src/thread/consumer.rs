@@ -8,13 +8,13 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use super::Inner;
-use super::core::Step;
+use super::core::Core;
 use super::signal::Signal;
 use super::stream::{Batches, unless_closed};
 use super::unpacker::Unpacker;
 use crate::engine::{
     AssignmentId, BatchRecords, ConsumedRecord, ConsumerConfig, ConsumerId, Fetched, FetchedBatch,
-    Position, TopicPartition,
+    Now, Position, TopicPartition,
 };
 use crate::{Error, Offset};
 
@@ -99,9 +99,9 @@ impl Consumer {
         Self { inner, id, signal, unpacker, assignments: BTreeMap::new(), current: None }
     }
 
-    fn step<R>(&self, act: impl FnOnce(&mut Step<'_>) -> R) -> R {
+    fn step<R>(&self, act: impl FnOnce(&mut Core, Now) -> R) -> R {
         let mut step = self.inner.shared.step();
-        let result = act(&mut step);
+        let result = act(&mut step.core, step.now);
         step.finish();
         result
     }
@@ -112,9 +112,8 @@ impl Consumer {
         if self.assignment(topic, partition).is_some() {
             return self.seek(topic, partition, position);
         }
-        let assignment = self.step(|Step { core, now, .. }| {
-            let core = &mut **core;
-            core.engine.assign(*now, self.id, topic, partition, position, &mut core.effects)
+        let assignment = self.step(|core, now| {
+            core.engine.assign(now, self.id, topic, partition, position, &mut core.effects)
         });
         self.assignments.insert((topic.into(), partition), assignment);
     }
@@ -123,9 +122,8 @@ impl Consumer {
     /// Partitions that are added later are discovered within 5 s and read from the beginning. Returns immediately, like
     /// [`assign`](Self::assign).
     pub fn subscribe(&mut self, topic: &str, position: Position) {
-        self.step(|Step { core, now, .. }| {
-            let core = &mut **core;
-            core.engine.subscribe(*now, self.id, topic, position, &mut core.effects);
+        self.step(|core, now| {
+            core.engine.subscribe(now, self.id, topic, position, &mut core.effects);
         });
     }
 
@@ -134,9 +132,8 @@ impl Consumer {
         self.give_back();
         if let Some(assignment) = self.assignment(topic, partition) {
             self.assignments.remove(&(topic.into(), partition));
-            self.step(|Step { core, now, .. }| {
-                let core = &mut **core;
-                core.engine.unassign(*now, assignment, &mut core.effects);
+            self.step(|core, now| {
+                core.engine.unassign(now, assignment, &mut core.effects);
             });
         }
     }
@@ -145,9 +142,8 @@ impl Consumer {
     pub fn seek(&mut self, topic: &str, partition: u32, position: Position) {
         self.give_back();
         if let Some(assignment) = self.assignment(topic, partition) {
-            self.step(|Step { core, now, .. }| {
-                let core = &mut **core;
-                core.engine.seek(*now, assignment, position, &mut core.effects);
+            self.step(|core, now| {
+                core.engine.seek(now, assignment, position, &mut core.effects);
             });
         }
     }
@@ -165,9 +161,8 @@ impl Consumer {
     fn set_paused(&mut self, topic: &str, partition: u32, paused: bool) {
         self.give_back();
         if let Some(assignment) = self.assignment(topic, partition) {
-            self.step(|Step { core, now, .. }| {
-                let core = &mut **core;
-                core.engine.pause(*now, assignment, paused, &mut core.effects);
+            self.step(|core, now| {
+                core.engine.pause(now, assignment, paused, &mut core.effects);
             });
         }
     }
@@ -316,8 +311,7 @@ impl Consumer {
         if let Some(records) = self.current.take()
             && records.len() > 0
         {
-            self.step(|Step { core, .. }| {
-                let core = &mut **core;
+            self.step(|core, _| {
                 core.engine.give_back(records.into_batch(), &mut core.effects);
             });
         }
@@ -328,10 +322,7 @@ impl Consumer {
             return Some(Err(ConsumeError::closed()));
         }
         let fetched = loop {
-            let taken = self.step(|Step { core, now, .. }| {
-                let core = &mut **core;
-                core.engine.take(*now, self.id, &mut core.effects)
-            });
+            let taken = self.step(|core, now| core.engine.take(now, self.id, &mut core.effects));
             if taken.is_some() || !self.unpacker.unpack_next(&self.inner.shared) {
                 break taken?;
             }
@@ -347,9 +338,8 @@ impl Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        self.step(|Step { core, now, .. }| {
-            let core = &mut **core;
-            core.engine.end_consumer(*now, self.id, &mut core.effects);
+        self.step(|core, now| {
+            core.engine.end_consumer(now, self.id, &mut core.effects);
             core.notifications.consumers.remove(&self.id);
         });
     }
