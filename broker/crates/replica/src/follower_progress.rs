@@ -249,10 +249,7 @@ impl InFlight {
     }
 
     fn remove_below(&mut self, received: Lsn) {
-        while let Some(&(end, bytes)) = self.messages.front()
-            && end <= received
-        {
-            self.messages.pop_front();
+        while let Some((_, bytes)) = self.messages.pop_front_if(|(end, _)| *end <= received) {
             self.bytes -= bytes as usize;
         }
         invariant!(!self.is_empty() || self.bytes == 0, "an idle follower has its whole window");

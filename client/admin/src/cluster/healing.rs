@@ -102,11 +102,8 @@ results! {
 }
 
 fn running_copies(status: &ClusterStatusReply) -> Vec<RunningCopy> {
-    let mut copies = Vec::new();
-    for lane in &status.lanes {
-        copies.extend(lane.adding.iter().map(|new| RunningCopy::of(lane, new)));
-    }
-    copies
+    let lanes = status.lanes.iter();
+    lanes.flat_map(|lane| lane.adding.iter().map(|new| RunningCopy::of(lane, new))).collect()
 }
 
 fn summary(healing: HealingStatus) -> String {

@@ -136,8 +136,9 @@ impl RaftNode {
 
     fn install(&mut self, snapshot: Snapshot) {
         self.raw.advance_apply_to(snapshot.index);
-        while self.proposals.front().is_some_and(|proposal| proposal.index <= snapshot.index) {
-            let Some(proposal) = self.proposals.pop_front() else { break };
+        while let Some(proposal) =
+            self.proposals.pop_front_if(|proposal| proposal.index <= snapshot.index)
+        {
             let context = proposal.context;
             // The proposal's outcome is unknown, because the snapshot may or may not contain its command.
             self.outputs.push_back(Output::Dropped { context, is_lost: false });
@@ -198,8 +199,7 @@ impl RaftNode {
     /// Returns the committed entry's context if this process proposed the entry. Any proposal made for this index in an
     /// earlier term is lost.
     fn take_context(&mut self, index: u64, term: u64) -> Option<u64> {
-        while self.proposals.front().is_some_and(|proposal| proposal.index <= index) {
-            let Some(proposal) = self.proposals.pop_front() else { break };
+        while let Some(proposal) = self.proposals.pop_front_if(|proposal| proposal.index <= index) {
             if (proposal.index, proposal.term) == (index, term) {
                 return Some(proposal.context);
             }
