@@ -177,10 +177,6 @@ impl SegmentCursor {
         self.next_lsn
     }
 
-    pub fn held_bytes(&self) -> usize {
-        self.large.as_ref().map_or(0, Large::held_bytes)
-    }
-
     /// The block-aligned position of the next read, and the minimum number of bytes to read.
     pub fn next_read(&self) -> (u64, u64) {
         (self.position - self.position % BLOCK, self.read_bytes_min)

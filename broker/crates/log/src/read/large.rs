@@ -6,7 +6,6 @@ use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 #[derive(Debug)]
 pub struct Large {
     pub slot: Slot,
-    capacity: usize,
     pub header: EntryHeader,
     /// Bytes copied so far.
     have: usize,
@@ -15,11 +14,7 @@ pub struct Large {
 impl Large {
     pub fn new(memory: &mut dyn Memory, header: &EntryHeader) -> Self {
         let slot = memory.allocate(header.entry_bytes());
-        Self { slot, capacity: memory.capacity(slot), header: *header, have: 0 }
-    }
-
-    pub fn held_bytes(&self) -> usize {
-        self.capacity
+        Self { slot, header: *header, have: 0 }
     }
 
     /// Copies the next bytes of the entry. Returns the number of bytes copied.

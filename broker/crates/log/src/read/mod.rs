@@ -315,14 +315,6 @@ impl Reads {
         self.lane_read_ends.retain(|end| end.sequence != sequence);
     }
 
-    pub fn memory_bytes(&self) -> usize {
-        let job_bytes = |job: &Job| job.slot_bytes as usize + job.cursor.held_bytes();
-        self.jobs.iter().map(job_bytes).sum::<usize>()
-            + self.batched_reads.iter().map(BatchedRead::reserved_bytes).sum::<usize>()
-            + self.read_ahead.memory_bytes()
-            + self.pages.memory_bytes()
-    }
-
     /// Cancels a waiting read. No event is sent for it.
     pub fn cancel(&mut self, read: ReadId) {
         if let Some(job) = self.jobs.iter_mut().find(|job| job.id == read) {

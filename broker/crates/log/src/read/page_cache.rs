@@ -46,10 +46,6 @@ struct Verified {
 }
 
 impl PageCache {
-    pub fn memory_bytes(&self) -> usize {
-        self.slot_bytes
-    }
-
     /// Returns a page if it is cached. The slot's reference count is not incremented.
     pub fn get(&mut self, now: Monotonic, sealed: &SealedSegment, number: usize) -> Option<Piece> {
         let (&key, extent) =

@@ -121,10 +121,6 @@ fn ending_after(partition: PartitionId, offset: Offset) -> RangeInclusive<Key> {
 }
 
 impl ReadAheadCache {
-    pub fn memory_bytes(&self) -> usize {
-        self.lots.unread_bytes + self.lots.fetched_bytes
-    }
-
     pub fn unread_bytes(&self) -> usize {
         self.lots.unread_bytes
     }

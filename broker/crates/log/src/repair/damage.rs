@@ -94,10 +94,6 @@ impl Damage {
         &self.scrub
     }
 
-    pub fn memory_bytes(&self) -> usize {
-        self.repair().map_or(0, Repair::held_bytes)
-    }
-
     pub fn is_cut_short(&self) -> bool {
         self.is_cut_short
     }

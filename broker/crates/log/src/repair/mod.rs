@@ -221,10 +221,6 @@ impl Repair {
         }
     }
 
-    pub fn held_bytes(&self) -> usize {
-        self.old.map_or(0, |old| old.len as usize) + self.new_bytes as usize
-    }
-
     pub fn release(&mut self, memory: &mut dyn Memory) {
         self.job.cancel(memory);
         for slot in self.old.take().map(|old| old.slot).into_iter().chain(self.new.take()) {

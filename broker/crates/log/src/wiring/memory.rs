@@ -44,9 +44,4 @@ impl Log {
     pub fn take_shares_of(&mut self, other: &LogConfig) {
         self.common.config.take_shares_of(other);
     }
-
-    /// Bytes of pool slots that the log currently holds, for the open write group, the tail cache, reads and repair.
-    pub fn memory_bytes(&self) -> usize {
-        self.writer.memory_bytes() + self.reads.memory_bytes() + self.damage.memory_bytes()
-    }
 }

@@ -544,11 +544,6 @@ impl Writer {
         }
         self.cache.clear(memory);
     }
-
-    /// Bytes of pool slots held by the open write group and the tail cache.
-    pub fn memory_bytes(&self) -> usize {
-        self.cache.bytes() + self.open.as_ref().map_or(0, |group| group.capacity)
-    }
 }
 
 /// Advances the durable end to `end_lsn`, and tells the shard. `ends` lists the batches that have become durable.
