@@ -1,8 +1,7 @@
 //! The error shared by all control decoders: the bytes arrived intact but violate their format.
 
-use crate::error_code::ErrorCode;
-
-/// A control part that is invalid for its frame kind. The response is [`ErrorCode::Malformed`].
+/// A control part that is invalid for its frame kind. The response is
+/// [`ErrorCode::Malformed`](crate::ErrorCode::Malformed).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("malformed control: {reason}")]
 pub struct MalformedError {
@@ -14,10 +13,5 @@ impl MalformedError {
     /// An error with this reason.
     pub const fn new(reason: &'static str) -> Self {
         Self { reason }
-    }
-
-    /// Error code for the response.
-    pub const fn code(self) -> ErrorCode {
-        ErrorCode::Malformed
     }
 }

@@ -100,20 +100,13 @@ pub struct Report {
     pub findings: Vec<Finding>,
 }
 
-impl Report {
-    /// Returns the first problem that prevents the broker from running.
-    pub fn refusal(&self) -> Option<&Finding> {
-        self.findings.iter().find(|finding| finding.refusal)
-    }
-}
-
 /// Inspects the host. Tests direct I/O in each directory with a temporary file.
 ///
 /// ```
 /// use corelog_tuning::{Wanted, inspect};
 ///
 /// let report = inspect(&Wanted { directories: vec![".".into()], ..Wanted::default() });
-/// if let Some(finding) = report.refusal() {
+/// for finding in &report.findings {
 ///     eprintln!("{}", finding.sentence);
 /// }
 /// ```

@@ -111,12 +111,6 @@ impl<'a> BatchView<'a> {
         self.stored_crc
     }
 
-    /// All bytes of the batch, header included.
-    #[inline]
-    pub const fn bytes(&self) -> &'a [u8] {
-        self.bytes
-    }
-
     /// The record bytes as stored, compressed or not.
     #[inline]
     pub fn record_bytes(&self) -> &'a [u8] {
