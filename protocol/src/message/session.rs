@@ -19,13 +19,6 @@ pub const PROTOCOL_VERSION_MIN: u16 = 1;
 /// The newest protocol version that this crate supports.
 pub const PROTOCOL_VERSION_MAX: u16 = 1;
 
-/// Whether `software` identifies a release of this program before 0.4.0. Those releases have the same protocol version,
-/// so they can only be recognized by name.
-fn is_unsupported_release(software: &str, program: &str) -> bool {
-    let Some((name, release)) = software.split_once(' ') else { return false };
-    name == program && (release.starts_with("0.2.") || release.starts_with("0.3."))
-}
-
 /// The first frame that a client sends.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Hello {
@@ -73,12 +66,6 @@ impl Hello {
             on_behalf_of: None,
             founding: None,
         }
-    }
-
-    /// Whether the sender is the Rust client from a release before 0.4.0.
-    #[must_use]
-    pub fn is_from_unsupported_release(&self) -> bool {
-        is_unsupported_release(&self.client_software, "corelog-rust")
     }
 
     /// Returns the newest version that both sides support.
@@ -182,12 +169,6 @@ pub struct HelloReply {
 }
 
 impl HelloReply {
-    /// Whether the sender is a broker from a release before 0.4.0.
-    #[must_use]
-    pub fn is_from_unsupported_release(&self) -> bool {
-        is_unsupported_release(&self.software, "corelogd")
-    }
-
     /// Reads a control part.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
         let table = read_root::<wire::HelloReply>(control, TABLES_MAX)?;

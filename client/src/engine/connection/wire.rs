@@ -22,9 +22,6 @@ pub(crate) fn hello_reply(
     if !(PROTOCOL_VERSION_MIN..=PROTOCOL_VERSION_MAX).contains(&hello.version) {
         return Err("protocol version that was not offered");
     }
-    if hello.is_from_unsupported_release() {
-        return Err("the broker is too old for this client: upgrade it to release 0.4.0 or later");
-    }
     Ok(hello)
 }
 

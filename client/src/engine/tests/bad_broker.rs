@@ -35,13 +35,12 @@ fn table_of(message: &impl Message, correlation: u64) -> Vec<u8> {
 #[test]
 fn invalid_hello_reply_closes_the_connection_and_another_is_tried() {
     let other_version = HelloReply { version: 9, ..hello_reply(ShardId(0)) };
-    let too_old = HelloReply { software: "corelogd 0.3.0".into(), ..hello_reply(ShardId(0)) };
     let good = table_of(&hello_reply(ShardId(0)), 0);
     let mut flipped = good.clone();
     flipped[20] ^= 1;
     let mut body_flipped = good.clone();
     body_flipped[40] ^= 1;
-    let table: [(&str, Vec<u8>); 13] = [
+    let table: [(&str, Vec<u8>); 12] = [
         ("HTTP", b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n".to_vec()),
         ("a TLS alert", [&[0x15, 3, 3, 0, 2, 2, 10][..], &[0; 40]].concat()),
         ("zeros", vec![0; 64]),
@@ -52,7 +51,6 @@ fn invalid_hello_reply_closes_the_connection_and_another_is_tried() {
         ("a version that does not exist", forged(good.clone(), |bytes| bytes[4] = 9)),
         ("4 GiB", forged(good, |bytes| bytes[12..16].fill(0xff))),
         ("a version that was not offered", table_of(&other_version, 0)),
-        ("a release before 0.4.0", table_of(&too_old, 0)),
         ("a control part of zeros", frame(FrameKind::HelloReply, 0, &[0; 40], &[])),
         ("a request", table_of(&TopicList::default(), 0)),
     ];

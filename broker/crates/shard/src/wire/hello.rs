@@ -114,14 +114,6 @@ impl Greeter<'_> {
             self.sessions.close(cx, conn, true);
             return false;
         };
-        if hello.is_from_unsupported_release() {
-            let refusal = Refusal::new(
-                ErrorCode::Unsupported,
-                "this client is too old for the broker: upgrade it to release 0.4.0 or later",
-            );
-            refuse_and_close(cx, self.sessions, conn, ticket, refusal);
-            return false;
-        }
         if cx.view.is_self_removed() {
             refuse_and_close(cx, self.sessions, conn, ticket, REMOVED);
             return false;

@@ -37,12 +37,8 @@ fn hello_for_another_cluster_or_version_is_refused_and_closed() {
     other_cluster.cluster = Some(ClusterId(1));
     let mut newer = Hello::new("me");
     (newer.version_min, newer.version_max) = (900, 901);
-    let older = Hello { client_software: "corelog-rust 0.3.0".into(), ..Hello::new("me") };
-    for (hello, code) in [
-        (other_cluster, ErrorCode::WrongCluster),
-        (newer, ErrorCode::Unsupported),
-        (older, ErrorCode::Unsupported),
-    ] {
+    for (hello, code) in [(other_cluster, ErrorCode::WrongCluster), (newer, ErrorCode::Unsupported)]
+    {
         let client = world.connect(0);
         world.ask(client, 1, &hello);
         let frames = world.take(client);
