@@ -16,7 +16,6 @@ mod layout;
 mod listen;
 mod listeners;
 mod pools;
-mod removed;
 mod security;
 mod sizes;
 mod suggest;
@@ -86,10 +85,6 @@ pub struct Config {
     /// otherwise be rejected as a copy. This option applies to a single startup, and is not read from the file.
     #[serde(skip)]
     pub is_moved: bool,
-    /// Obsolete settings from earlier releases that are still present in the file or the environment. Startup logs a
-    /// warning about them.
-    #[serde(skip)]
-    pub removed_settings: Vec<String>,
     /// Accepts the loss of records that existed only in lost files. This option applies to a single startup, and is not
     /// read from the file.
     #[serde(skip)]
@@ -208,7 +203,6 @@ impl Default for Config {
             network: NetworkSettings::default(),
             runtime: RuntimeSettings::default(),
             is_moved: false,
-            removed_settings: Vec::new(),
             accepts_lost_files: false,
             ignores_bucket: false,
             lists_all_brokers: false,
@@ -293,8 +287,6 @@ impl Config {
     ) -> Result<Self, ConfigError> {
         let mut table: toml::Table = toml::from_str(text)
             .map_err(|error| ConfigError(format!("The file is not valid TOML: {error}")))?;
-        let mut variables: Vec<_> = variables.into_iter().collect();
-        let removed_settings = removed::take(&mut table, &mut variables);
         let known = known_keys();
         if let Some(unknown) = suggest::unknown_key(&table, &known) {
             return Err(ConfigError(unknown));
@@ -309,7 +301,7 @@ impl Config {
         }
         let config: Self = table.clone().try_into().map_err(|error| wrong_value(table, &error))?;
         config.check()?;
-        Ok(Self { removed_settings, ..config })
+        Ok(config)
     }
 
     /// Configures the broker for application tests. Data directories on tmpfs are accepted, although acknowledged data

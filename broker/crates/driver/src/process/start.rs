@@ -164,9 +164,6 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
             config.cluster.marker.display()
         );
     }
-    for name in &config.removed_settings {
-        tracing::warn!("`{name}` no longer has any effect: remove this setting.");
-    }
     if keyring.is_some() {
         resources.directories.iter().for_each(|directory| make_private(directory));
     }
