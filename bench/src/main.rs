@@ -36,7 +36,6 @@ enum Command {
     /// lost
     Demo(OnDisk<demo::Arguments>),
     /// Measure the baseline: the lowest latency and CPU cost that a broker could reach on this machine
-    #[command(alias = "floor")]
     Baseline(OnDisk<baseline::Arguments>),
     /// Measure one application alone, and next to each of eleven noisy neighbours. Also works on Kafka
     Neighbours(OnDisk<neighbours::Arguments>),

@@ -108,7 +108,7 @@ pub struct RunArguments {
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
     /// Length of each baseline measurement
-    #[arg(long, alias = "floor-seconds", default_value_t = 1.0)]
+    #[arg(long, default_value_t = 1.0)]
     baseline_seconds: f64,
     /// Folder for the result (default: bench-results/NAME, or bench-results/run without a scenario)
     #[arg(long)]

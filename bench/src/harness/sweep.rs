@@ -49,7 +49,7 @@ pub struct Arguments {
     #[command(flatten)]
     target: Target,
     /// Length of each baseline measurement
-    #[arg(long, alias = "floor-seconds", default_value_t = 1.0)]
+    #[arg(long, default_value_t = 1.0)]
     baseline_seconds: f64,
     /// Folder for the result (default: bench-results/sweep-NAME)
     #[arg(long)]

@@ -17,7 +17,7 @@ fn frozen(name: &str, folder: &Path) -> (Value, String) {
     let seconds = scenario["seconds"].as_integer().unwrap() as f64;
     let scale = (3.0 / seconds).to_string();
     let out = folder.join(name);
-    let run = ["run", name, "--scale", &scale, "--floor-seconds", "0.05", "--freeze-at", "0.8"];
+    let run = ["run", name, "--scale", &scale, "--baseline-seconds", "0.05", "--freeze-at", "0.8"];
     let printed = succeeds(bench(&run).arg("--out").arg(&out));
     (result(&out), printed)
 }

@@ -62,7 +62,7 @@ fn option_replaces_only_its_key_of_a_named_scenario_and_is_checked() {
 #[test]
 fn negative_length_of_the_baseline_is_refused() {
     let Some((_machine, _folder)) = machine::shared() else { return };
-    fails(bench(&words("run --floor-seconds=-1")), "--baseline-seconds is -1");
+    fails(bench(&words("run --baseline-seconds=-1")), "--baseline-seconds is -1");
 }
 
 #[test]

@@ -85,7 +85,7 @@ pub struct Arguments {
     #[arg(long, value_name = "TEXT", requires = "nats")]
     nats_label: Option<String>,
     /// Also measure this machine's baseline in each round: a bare loop under the same load
-    #[arg(long, alias = "floor")]
+    #[arg(long)]
     baseline: bool,
     /// Native addresses of a running Corelog cluster (default: start brokers as the scenario specifies)
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', requires = "corelog_kafka")]

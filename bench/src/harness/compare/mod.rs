@@ -37,7 +37,7 @@ pub struct Arguments {
     #[command(flatten)]
     target: Target,
     /// Length of each baseline measurement, if a stored run is repeated
-    #[arg(long, alias = "floor-seconds", default_value_t = 1.0)]
+    #[arg(long, default_value_t = 1.0)]
     baseline_seconds: f64,
     #[command(flatten)]
     turns: turns::Arguments,

@@ -51,7 +51,7 @@ pub struct RestoreArguments {
     #[arg(long, conflicts_with = "read_only")]
     take_over: bool,
     /// Uses the newest usable restore point, restores everything that is intact, and lists the rest.
-    #[arg(long, alias = "accept-lost-objects")]
+    #[arg(long)]
     accept_loss: bool,
     /// Reuses the offsets of lost records for new ones. Consumers that track their own position will then skip records.
     #[arg(long)]

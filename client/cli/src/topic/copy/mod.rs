@@ -55,7 +55,7 @@ pub struct CopyTopic {
     #[arg(long, value_name = "TOPIC")]
     to: Option<String>,
     /// Skip the records that the other cluster cannot read, instead of stopping at the first one.
-    #[arg(long, alias = "skip-lost")]
+    #[arg(long)]
     accept_loss: bool,
 }
 
