@@ -168,7 +168,7 @@ impl Connection {
         partitions: i32,
         configs: &[(&str, &str)],
     ) -> Result<()> {
-        let config = |&(name, value): &(&str, &str)| CreateTopicsRequestCreatableTopicConfig {
+        let config = |&(name, value): &(&str, &str)| NamedConfig {
             name: name.into(),
             value: Some(value.into()),
         };

@@ -85,7 +85,7 @@ fn read_in_group(address: SocketAddr, topic: String) -> Result<Operation> {
             .call(&heartbeat)
             .inspect(|response| heartbeat.member_epoch = response.member_epoch)
     })?;
-    let owned = ConsumerGroupHeartbeatRequestTopicPartitions { topic_id, partitions: vec![0] };
+    let owned = TopicIdPartitions { topic_id, partitions: vec![0] };
     heartbeat.topic_partitions = Some(vec![owned]);
 
     let mut offset = 0;

@@ -9,8 +9,8 @@ use corelog_broker::{Broker, LocalCluster};
 use corelog_kafka::KafkaError;
 use corelog_kafka::codec::Uuid;
 use corelog_kafka::message::{
-    Api, ApiVersionsRequest, DescribeClusterRequest, DescribeTopicPartitionsRequest,
-    DescribeTopicPartitionsRequestCursor, DescribeTopicPartitionsRequestTopic, MetadataRequest,
+    Api, ApiVersionsRequest, DescribeClusterRequest, DescribeTopicPartitionsCursor,
+    DescribeTopicPartitionsRequest, DescribeTopicPartitionsRequestTopic, MetadataRequest,
     MetadataRequestTopic, MetadataResponse, decode_response, encode_request,
 };
 
@@ -166,15 +166,13 @@ fn cursor_leads_through_all_partitions_once() {
             pages.push(words.join(" "));
             let Some(next) = page.next_cursor else { return pages };
             let (topic_name, partition_index) = (next.topic_name, next.partition_index);
-            request.cursor =
-                Some(DescribeTopicPartitionsRequestCursor { topic_name, partition_index });
+            request.cursor = Some(DescribeTopicPartitionsCursor { topic_name, partition_index });
         }
     };
     assert_eq!(pages(&[]), ["a0 a1", "b0 b1", "b2 c0"]);
     assert_eq!(pages(&["bb", "b"]), ["b0 b1", "b2 bb!3"]);
 
-    let cursor =
-        Some(DescribeTopicPartitionsRequestCursor { topic_name: "a".into(), partition_index: 0 });
+    let cursor = Some(DescribeTopicPartitionsCursor { topic_name: "a".into(), partition_index: 0 });
     let foreign =
         DescribeTopicPartitionsRequest { topics: vec![named(&"b")], cursor, ..Default::default() };
     let refused = ask(address, &foreign, 0).expect("a response");

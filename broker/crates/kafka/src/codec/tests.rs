@@ -49,7 +49,7 @@ fn tagged_field_is_sent_only_in_its_versions_and_if_it_differs_from_its_default(
 #[test]
 fn unknown_tagged_fields_are_skipped() {
     let bytes = [0, 0, 0, 1, 0, 0, 0, 2, 2, 9, 1, 0xff, 0xac, 0x02, 0];
-    let leader = ProduceResponseLeaderIdAndEpoch { leader_id: 1, leader_epoch: 2 };
+    let leader = LeaderIdAndEpoch { leader_id: 1, leader_epoch: 2 };
     assert_eq!(read(&bytes, FLEXIBLE), Ok(leader));
 }
 

@@ -119,19 +119,19 @@ structs! {
     DescribeTopicPartitionsRequest {
         topics: Vec<DescribeTopicPartitionsRequestTopic>;
         response_partition_limit: i32 = 2_000;
-        cursor: Option<DescribeTopicPartitionsRequestCursor>;
+        cursor: Option<DescribeTopicPartitionsCursor>;
     }
     DescribeTopicPartitionsRequestTopic {
         name: String;
     }
-    DescribeTopicPartitionsRequestCursor {
+    DescribeTopicPartitionsCursor {
         topic_name: String;
         partition_index: i32;
     }
     DescribeTopicPartitionsResponse {
         throttle_time_ms: i32;
         topics: Vec<DescribeTopicPartitionsResponseTopic>;
-        next_cursor: Option<DescribeTopicPartitionsResponseCursor>;
+        next_cursor: Option<DescribeTopicPartitionsCursor>;
     }
     DescribeTopicPartitionsResponseTopic {
         error_code: KafkaError;
@@ -151,10 +151,6 @@ structs! {
         eligible_leader_replicas: Option<Vec<i32>>;
         last_known_elr: Option<Vec<i32>>;
         offline_replicas: Vec<i32>;
-    }
-    DescribeTopicPartitionsResponseCursor {
-        topic_name: String;
-        partition_index: i32;
     }
 }
 
@@ -250,20 +246,14 @@ structs! {
     }
 }
 
+/// Each filter of DeleteAcls has the fields of a whole DescribeAcls request.
+pub type AclFilter = DescribeAclsRequest;
+
 api!(31, DeleteAclsRequest -> DeleteAclsResponse, versions 1..=3, flexible from Some(2));
 
 structs! {
     DeleteAclsRequest {
-        filters: Vec<DeleteAclsRequestFilter>;
-    }
-    DeleteAclsRequestFilter {
-        resource_type_filter: i8;
-        resource_name_filter: Option<String>;
-        pattern_type_filter: i8 = 3;
-        principal_filter: Option<String>;
-        host_filter: Option<String>;
-        operation: i8;
-        permission_type: i8;
+        filters: Vec<AclFilter>;
     }
     DeleteAclsResponse {
         throttle_time_ms: i32;

@@ -1,6 +1,6 @@
 //! Group membership messages, for both the classic protocol and KIP-848.
 
-use super::api;
+use super::{TopicIdPartitions, api};
 use crate::KafkaError;
 use crate::codec::{Uuid, structs};
 
@@ -212,11 +212,7 @@ structs! {
         subscribed_topic_names: Option<Vec<String>>;
         subscribed_topic_regex: Option<String>, in 1..;
         server_assignor: Option<String>;
-        topic_partitions: Option<Vec<ConsumerGroupHeartbeatRequestTopicPartitions>>;
-    }
-    ConsumerGroupHeartbeatRequestTopicPartitions {
-        topic_id: Uuid;
-        partitions: Vec<i32>;
+        topic_partitions: Option<Vec<TopicIdPartitions>>;
     }
     ConsumerGroupHeartbeatResponse {
         throttle_time_ms: i32;
@@ -228,11 +224,7 @@ structs! {
         assignment: Option<ConsumerGroupHeartbeatResponseAssignment>;
     }
     ConsumerGroupHeartbeatResponseAssignment {
-        topic_partitions: Vec<ConsumerGroupHeartbeatResponseTopicPartitions>;
-    }
-    ConsumerGroupHeartbeatResponseTopicPartitions {
-        topic_id: Uuid;
-        partitions: Vec<i32>;
+        topic_partitions: Vec<TopicIdPartitions>;
     }
 }
 

@@ -5,6 +5,7 @@
 //! decoded, so tests and the simulator use these types as a client does.
 
 mod cluster;
+mod common;
 mod groups;
 mod login;
 mod offsets;
@@ -19,6 +20,7 @@ use std::fmt::Debug;
 use std::ops::RangeInclusive;
 
 pub use cluster::*;
+pub use common::*;
 pub use groups::*;
 pub use login::*;
 pub use offsets::*;
@@ -62,8 +64,7 @@ macro_rules! api {
 use api;
 
 impl Nullable for ConsumerGroupHeartbeatResponseAssignment {}
-impl Nullable for DescribeTopicPartitionsRequestCursor {}
-impl Nullable for DescribeTopicPartitionsResponseCursor {}
+impl Nullable for DescribeTopicPartitionsCursor {}
 
 /// The start of each request, after the length prefix.
 #[derive(Clone, PartialEq, Eq, Debug)]

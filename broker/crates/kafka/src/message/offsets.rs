@@ -1,6 +1,6 @@
 //! Messages about committed group offsets.
 
-use super::api;
+use super::{NamedPartitions, PartitionError, TopicErrors, api};
 use crate::KafkaError;
 use crate::codec::{Uuid, structs};
 
@@ -33,11 +33,7 @@ structs! {
     OffsetCommitResponseTopic {
         name: String, in ..=9;
         topic_id: Uuid, in 10..;
-        partitions: Vec<OffsetCommitResponsePartition>;
-    }
-    OffsetCommitResponsePartition {
-        partition_index: i32;
-        error_code: KafkaError;
+        partitions: Vec<PartitionError>;
     }
 }
 
@@ -46,13 +42,9 @@ api!(9, OffsetFetchRequest -> OffsetFetchResponse, versions 1..=10, flexible fro
 structs! {
     OffsetFetchRequest {
         group_id: String, in ..=7;
-        topics: Option<Vec<OffsetFetchRequestTopic>>, in ..=7, null in 2..;
+        topics: Option<Vec<NamedPartitions>>, in ..=7, null in 2..;
         groups: Vec<OffsetFetchRequestGroup>, in 8..;
         require_stable: bool, in 7..;
-    }
-    OffsetFetchRequestTopic {
-        name: String;
-        partition_indexes: Vec<i32>;
     }
     OffsetFetchRequestGroup {
         group_id: String;
@@ -118,14 +110,6 @@ structs! {
     OffsetDeleteResponse {
         error_code: KafkaError;
         throttle_time_ms: i32;
-        topics: Vec<OffsetDeleteResponseTopic>;
-    }
-    OffsetDeleteResponseTopic {
-        name: String;
-        partitions: Vec<OffsetDeleteResponsePartition>;
-    }
-    OffsetDeleteResponsePartition {
-        partition_index: i32;
-        error_code: KafkaError;
+        topics: Vec<TopicErrors>;
     }
 }

@@ -1,6 +1,6 @@
 //! Messages that write, read and delete records.
 
-use super::api;
+use super::{LeaderIdAndEpoch, NodeEndpoint, api};
 use crate::KafkaError;
 use crate::codec::{Records, Uuid, structs};
 
@@ -25,7 +25,7 @@ structs! {
     ProduceResponse {
         responses: Vec<ProduceResponseTopic>;
         throttle_time_ms: i32;
-        node_endpoints: Vec<ProduceResponseNodeEndpoint>, in 10.., tag 0;
+        node_endpoints: Vec<NodeEndpoint>, in 10.., tag 0;
     }
     ProduceResponseTopic {
         name: String, in ..=12;
@@ -40,21 +40,11 @@ structs! {
         log_start_offset: i64 = -1, in 5..;
         record_errors: Vec<ProduceResponseBatchIndexAndErrorMessage>, in 8..;
         error_message: Option<String>, in 8..;
-        current_leader: ProduceResponseLeaderIdAndEpoch, in 10.., tag 0;
+        current_leader: LeaderIdAndEpoch, in 10.., tag 0;
     }
     ProduceResponseBatchIndexAndErrorMessage {
         batch_index: i32;
         batch_index_error_message: Option<String>;
-    }
-    ProduceResponseLeaderIdAndEpoch {
-        leader_id: i32 = -1;
-        leader_epoch: i32 = -1;
-    }
-    ProduceResponseNodeEndpoint {
-        node_id: i32;
-        host: String;
-        port: i32;
-        rack: Option<String>;
     }
 }
 
@@ -121,7 +111,7 @@ structs! {
         error_code: KafkaError, in 7..;
         session_id: i32, in 7..;
         responses: Vec<FetchResponseTopic>;
-        node_endpoints: Vec<FetchResponseNodeEndpoint>, in 16.., tag 0;
+        node_endpoints: Vec<NodeEndpoint>, in 16.., tag 0;
     }
     FetchResponseTopic {
         topic: String, in ..=12;
@@ -135,7 +125,7 @@ structs! {
         last_stable_offset: i64 = -1;
         log_start_offset: i64 = -1, in 5..;
         diverging_epoch: FetchResponseEpochEndOffset, in 12.., tag 0;
-        current_leader: FetchResponseLeaderIdAndEpoch, in 12.., tag 1;
+        current_leader: LeaderIdAndEpoch, in 12.., tag 1;
         snapshot_id: FetchResponseSnapshotId, in 12.., tag 2;
         aborted_transactions: Option<Vec<FetchResponseAbortedTransaction>>;
         preferred_read_replica: i32 = -1, in 11..;
@@ -145,10 +135,6 @@ structs! {
         epoch: i32 = -1;
         end_offset: i64 = -1;
     }
-    FetchResponseLeaderIdAndEpoch {
-        leader_id: i32 = -1;
-        leader_epoch: i32 = -1;
-    }
     FetchResponseSnapshotId {
         end_offset: i64 = -1;
         epoch: i32 = -1;
@@ -156,12 +142,6 @@ structs! {
     FetchResponseAbortedTransaction {
         producer_id: i64;
         first_offset: i64;
-    }
-    FetchResponseNodeEndpoint {
-        node_id: i32;
-        host: String;
-        port: i32;
-        rack: Option<String>;
     }
 }
 

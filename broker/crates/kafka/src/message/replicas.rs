@@ -1,6 +1,6 @@
 //! Messages about partition leaders and replicas, and about the metadata quorum.
 
-use super::api;
+use super::{NamedPartitions, PartitionResult, api};
 use crate::KafkaError;
 use crate::codec::{Uuid, structs};
 
@@ -12,10 +12,6 @@ structs! {
         topic_partitions: Option<Vec<NamedPartitions>>;
         timeout_ms: i32 = 60_000;
     }
-    NamedPartitions {
-        name: String;
-        partition_indexes: Vec<i32>;
-    }
     ElectLeadersResponse {
         throttle_time_ms: i32;
         error_code: KafkaError, in 1..;
@@ -24,11 +20,6 @@ structs! {
     PartitionResults {
         name: String;
         partitions: Vec<PartitionResult>;
-    }
-    PartitionResult {
-        partition_index: i32;
-        error_code: KafkaError;
-        error_message: Option<String>;
     }
 }
 

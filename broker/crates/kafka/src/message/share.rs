@@ -2,8 +2,8 @@
 //! only once here.
 
 use super::{
-    ConsumerGroupDescribeResponseAssignment, ConsumerGroupHeartbeatResponse,
-    FetchResponseLeaderIdAndEpoch, FetchResponseNodeEndpoint, api,
+    ConsumerGroupDescribeResponseAssignment, ConsumerGroupHeartbeatResponse, LeaderIdAndEpoch,
+    NodeEndpoint, PartitionResult, TopicIdPartitions, api,
 };
 use crate::KafkaError;
 use crate::codec::{Records, Uuid, structs};
@@ -68,7 +68,7 @@ structs! {
         share_acquire_mode: i8, in 2..;
         is_renew_ack: bool, in 2..;
         topics: Vec<ShareRequestTopic>;
-        forgotten_topics_data: Vec<ShareFetchRequestForgottenTopic>;
+        forgotten_topics_data: Vec<TopicIdPartitions>;
     }
     ShareRequestTopic {
         topic_id: Uuid;
@@ -83,17 +83,13 @@ structs! {
         last_offset: i64;
         acknowledge_types: Vec<i8>;
     }
-    ShareFetchRequestForgottenTopic {
-        topic_id: Uuid;
-        partitions: Vec<i32>;
-    }
     ShareFetchResponse {
         throttle_time_ms: i32;
         error_code: KafkaError;
         error_message: Option<String>;
         acquisition_lock_timeout_ms: i32;
         responses: Vec<ShareFetchResponseTopic>;
-        node_endpoints: Vec<FetchResponseNodeEndpoint>;
+        node_endpoints: Vec<NodeEndpoint>;
     }
     ShareFetchResponseTopic {
         topic_id: Uuid;
@@ -105,7 +101,7 @@ structs! {
         error_message: Option<String>;
         acknowledge_error_code: KafkaError;
         acknowledge_error_message: Option<String>;
-        current_leader: FetchResponseLeaderIdAndEpoch;
+        current_leader: LeaderIdAndEpoch;
         records: Records;
         acquired_records: Vec<AcquiredRecords>;
     }
@@ -132,7 +128,7 @@ structs! {
         error_message: Option<String>;
         acquisition_lock_timeout_ms: i32, in 2..;
         responses: Vec<ShareAcknowledgeResponseTopic>;
-        node_endpoints: Vec<FetchResponseNodeEndpoint>;
+        node_endpoints: Vec<NodeEndpoint>;
     }
     ShareAcknowledgeResponseTopic {
         topic_id: Uuid;
@@ -142,7 +138,7 @@ structs! {
         partition_index: i32;
         error_code: KafkaError;
         error_message: Option<String>;
-        current_leader: FetchResponseLeaderIdAndEpoch;
+        current_leader: LeaderIdAndEpoch;
     }
 }
 
@@ -209,12 +205,7 @@ structs! {
     AlterShareGroupOffsetsResponseTopic {
         topic_name: String;
         topic_id: Uuid;
-        partitions: Vec<AlterShareGroupOffsetsResponsePartition>;
-    }
-    AlterShareGroupOffsetsResponsePartition {
-        partition_index: i32;
-        error_code: KafkaError;
-        error_message: Option<String>;
+        partitions: Vec<PartitionResult>;
     }
 }
 

@@ -17,13 +17,13 @@ structs! {
         num_partitions: i32;
         replication_factor: i16;
         assignments: Vec<CreateTopicsRequestCreatableReplicaAssignment>;
-        configs: Vec<CreateTopicsRequestCreatableTopicConfig>;
+        configs: Vec<NamedConfig>;
     }
     CreateTopicsRequestCreatableReplicaAssignment {
         partition_index: i32;
         broker_ids: Vec<i32>;
     }
-    CreateTopicsRequestCreatableTopicConfig {
+    NamedConfig {
         name: String;
         value: Option<String>;
     }
@@ -152,11 +152,7 @@ structs! {
     AlterConfigsRequestResource {
         resource_type: i8;
         resource_name: String;
-        configs: Vec<AlterConfigsRequestAlterableConfig>;
-    }
-    AlterConfigsRequestAlterableConfig {
-        name: String;
-        value: Option<String>;
+        configs: Vec<NamedConfig>;
     }
     AlterConfigsResponse {
         throttle_time_ms: i32;
@@ -170,7 +166,7 @@ structs! {
     }
 }
 
-api!(44, IncrementalAlterConfigsRequest -> IncrementalAlterConfigsResponse, versions 0..=1, flexible from Some(1));
+api!(44, IncrementalAlterConfigsRequest -> AlterConfigsResponse, versions 0..=1, flexible from Some(1));
 
 structs! {
     IncrementalAlterConfigsRequest {
@@ -186,16 +182,6 @@ structs! {
         name: String;
         config_operation: i8;
         value: Option<String>;
-    }
-    IncrementalAlterConfigsResponse {
-        throttle_time_ms: i32;
-        responses: Vec<IncrementalAlterConfigsResponseAlterConfigsResource>;
-    }
-    IncrementalAlterConfigsResponseAlterConfigsResource {
-        error_code: KafkaError;
-        error_message: Option<String>;
-        resource_type: i8;
-        resource_name: String;
     }
 }
 

@@ -1,6 +1,6 @@
 //! Messages about transactions. InitProducerId is in `records`.
 
-use super::api;
+use super::{TopicErrors, api};
 use crate::KafkaError;
 use crate::codec::structs;
 
@@ -22,17 +22,7 @@ structs! {
 
     AddPartitionsToTxnResponse {
         throttle_time_ms: i32;
-        results: Vec<TransactionTopicResult>;
-    }
-
-    TransactionTopicResult {
-        name: String;
-        partitions: Vec<TransactionPartitionResult>;
-    }
-
-    TransactionPartitionResult {
-        partition_index: i32;
-        error_code: KafkaError;
+        results: Vec<TopicErrors>;
     }
 }
 
@@ -91,7 +81,7 @@ structs! {
 
     WriteTxnMarkersResponseMarker {
         producer_id: i64;
-        topics: Vec<TransactionTopicResult>;
+        topics: Vec<TopicErrors>;
     }
 }
 
@@ -123,7 +113,7 @@ structs! {
 
     TxnOffsetCommitResponse {
         throttle_time_ms: i32;
-        topics: Vec<TransactionTopicResult>;
+        topics: Vec<TopicErrors>;
     }
 }
 

@@ -12,9 +12,9 @@ use super::stream::TopicName;
 use super::unconfirmed::Sequenced;
 use crate::codec::Encoded;
 use crate::message::{
-    ProduceRequest, ProduceResponse, ProduceResponseBatchIndexAndErrorMessage,
-    ProduceResponseLeaderIdAndEpoch, ProduceResponseNodeEndpoint, ProduceResponsePartition,
-    ProduceResponseTopic, RequestHeader, encode_response,
+    LeaderIdAndEpoch, NodeEndpoint, ProduceRequest, ProduceResponse,
+    ProduceResponseBatchIndexAndErrorMessage, ProduceResponsePartition, ProduceResponseTopic,
+    RequestHeader, encode_response,
 };
 use crate::{KafkaError, ids};
 
@@ -211,10 +211,10 @@ impl OpenProduce {
 
         let (topic, partition) = part.position;
         self.response.responses[topic].partition_responses[partition].current_leader =
-            ProduceResponseLeaderIdAndEpoch { leader_id: leader.id, leader_epoch };
+            LeaderIdAndEpoch { leader_id: leader.id, leader_epoch };
         if self.response.node_endpoints.iter().all(|known| known.node_id != leader.id) {
             let leader = view.node_through(leader, self.listener);
-            self.response.node_endpoints.push(ProduceResponseNodeEndpoint {
+            self.response.node_endpoints.push(NodeEndpoint {
                 node_id: leader.id,
                 host: leader.host.into(),
                 port: leader.port.into(),

@@ -16,11 +16,10 @@ use corelog_protocol::message::{ACCESS_EDITS_MAX, AccessChange, AccessEdit};
 
 use super::changes::{Failure, confirmed_view, error_of, make_changes};
 use crate::message::{
-    CreateAclsRequest, CreateAclsRequestAclCreation, CreateAclsResponse,
-    CreateAclsResponseAclCreationResult, DeleteAclsRequest, DeleteAclsRequestFilter,
-    DeleteAclsResponse, DeleteAclsResponseFilterResult, DeleteAclsResponseMatchingAcl,
-    DescribeAclsRequest, DescribeAclsResponse, DescribeAclsResponseAclDescription,
-    DescribeAclsResponseResource,
+    AclFilter, CreateAclsRequest, CreateAclsRequestAclCreation, CreateAclsResponse,
+    CreateAclsResponseAclCreationResult, DeleteAclsRequest, DeleteAclsResponse,
+    DeleteAclsResponseFilterResult, DeleteAclsResponseMatchingAcl, DescribeAclsRequest,
+    DescribeAclsResponse, DescribeAclsResponseAclDescription, DescribeAclsResponseResource,
 };
 use crate::{Broker, KafkaError};
 
@@ -53,15 +52,7 @@ async fn find_resources(
     request: DescribeAclsRequest,
 ) -> Result<Vec<DescribeAclsResponseResource>, Failure> {
     require_on_cluster(broker, Operation::Describe)?;
-    let filter = Filter::new(DeleteAclsRequestFilter {
-        resource_type_filter: request.resource_type_filter,
-        resource_name_filter: request.resource_name_filter,
-        pattern_type_filter: request.pattern_type_filter,
-        principal_filter: request.principal_filter,
-        host_filter: request.host_filter,
-        operation: request.operation,
-        permission_type: request.permission_type,
-    })?;
+    let filter = Filter::new(request)?;
 
     let view = confirmed_view(broker).await?;
     let mut rules: Vec<&Rule> = view.access().rules().filter(|rule| filter.matches(rule)).collect();
@@ -230,10 +221,10 @@ fn host_text(rule: &Rule) -> String {
 }
 
 /// A filter with no unknown enum values. A null string and the value `ANY` match every ACL rule.
-struct Filter(DeleteAclsRequestFilter);
+struct Filter(AclFilter);
 
 impl Filter {
-    fn new(filter: DeleteAclsRequestFilter) -> Result<Self, Failure> {
+    fn new(filter: AclFilter) -> Result<Self, Failure> {
         let numbers = [
             filter.resource_type_filter,
             filter.pattern_type_filter,

@@ -21,8 +21,7 @@ use super::topics::check_name;
 use crate::message::{
     AlterConfigsRequest, AlterConfigsResponse, AlterConfigsResponseResource,
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsRequestAlterConfigsResource as Resource,
-    IncrementalAlterConfigsRequestAlterableConfig as Operation, IncrementalAlterConfigsResponse,
-    IncrementalAlterConfigsResponseAlterConfigsResource,
+    IncrementalAlterConfigsRequestAlterableConfig as Operation,
 };
 use crate::{Broker, KafkaError};
 
@@ -39,20 +38,8 @@ enum Unnamed {
 pub(super) async fn incremental_alter_configs(
     broker: &Broker,
     request: IncrementalAlterConfigsRequest,
-) -> IncrementalAlterConfigsResponse {
-    let results = alter(broker, &request, Unnamed::Keep).await;
-    let mut response = IncrementalAlterConfigsResponse::default();
-    for (resource, result) in request.resources.into_iter().zip(results) {
-        let (error_code, error_message) = error_of(result);
-        let Resource { resource_type, resource_name, .. } = resource;
-        response.responses.push(IncrementalAlterConfigsResponseAlterConfigsResource {
-            error_code,
-            error_message,
-            resource_type,
-            resource_name,
-        });
-    }
-    response
+) -> AlterConfigsResponse {
+    alter_and_respond(broker, request, Unnamed::Keep).await
 }
 
 /// Handles the older AlterConfigs request, which replaces all configs of a resource.
@@ -76,7 +63,15 @@ pub(super) async fn alter_configs(
 
     let request =
         IncrementalAlterConfigsRequest { resources, validate_only: request.validate_only };
-    let results = alter(broker, &request, Unnamed::Delete).await;
+    alter_and_respond(broker, request, Unnamed::Delete).await
+}
+
+async fn alter_and_respond(
+    broker: &Broker,
+    request: IncrementalAlterConfigsRequest,
+    unnamed: Unnamed,
+) -> AlterConfigsResponse {
+    let results = alter(broker, &request, unnamed).await;
 
     let mut response = AlterConfigsResponse::default();
     for (resource, result) in request.resources.into_iter().zip(results) {

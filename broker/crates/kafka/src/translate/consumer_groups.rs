@@ -17,9 +17,8 @@ use crate::message::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse,
     ConsumerGroupDescribeResponseAssignment, ConsumerGroupDescribeResponseDescribedGroup,
     ConsumerGroupDescribeResponseMember, ConsumerGroupDescribeResponseTopicPartitions,
-    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatRequestTopicPartitions,
-    ConsumerGroupHeartbeatResponse, ConsumerGroupHeartbeatResponseAssignment,
-    ConsumerGroupHeartbeatResponseTopicPartitions,
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
+    ConsumerGroupHeartbeatResponseAssignment, TopicIdPartitions,
 };
 use crate::{Broker, KafkaError, ids};
 
@@ -72,11 +71,10 @@ pub(super) fn heartbeat_response(
     };
 
     let assignment = reply.assignment.map(|topics| {
-        let topics =
-            topics.into_iter().map(|topic| ConsumerGroupHeartbeatResponseTopicPartitions {
-                topic_id: ids::uuid_of(broker.cluster(), topic.id, topic.renames),
-                partitions: topic.indexes.into_iter().map(u32::cast_signed).collect(),
-            });
+        let topics = topics.into_iter().map(|topic| TopicIdPartitions {
+            topic_id: ids::uuid_of(broker.cluster(), topic.id, topic.renames),
+            partitions: topic.indexes.into_iter().map(u32::cast_signed).collect(),
+        });
         ConsumerGroupHeartbeatResponseAssignment { topic_partitions: topics.collect() }
     });
     ConsumerGroupHeartbeatResponse {
@@ -132,10 +130,7 @@ fn find_assignor(name: &str) -> Result<Assignor, GroupFailure> {
 }
 
 /// Converts a request's partition numbers, omitting those that cannot exist in this cluster.
-fn partition_numbers(
-    broker: &Broker,
-    topics: &[ConsumerGroupHeartbeatRequestTopicPartitions],
-) -> Vec<PartitionNumber> {
+fn partition_numbers(broker: &Broker, topics: &[TopicIdPartitions]) -> Vec<PartitionNumber> {
     let mut numbers = Vec::new();
     for owned in topics {
         let Some(topic) = ids::topic_id(broker.cluster(), owned.topic_id) else {

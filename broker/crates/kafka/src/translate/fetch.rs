@@ -23,8 +23,7 @@ use crate::codec::{Records, Uuid, Writer};
 use crate::fetch_session::Position;
 use crate::message::{
     Api, FetchRequest, FetchRequestTopic, FetchResponse, FetchResponseAbortedTransaction,
-    FetchResponseLeaderIdAndEpoch, FetchResponseNodeEndpoint, FetchResponsePartition,
-    FetchResponseTopic,
+    FetchResponsePartition, FetchResponseTopic, LeaderIdAndEpoch, NodeEndpoint,
 };
 use crate::{Broker, ClientFamily, KafkaError, ids};
 
@@ -245,7 +244,7 @@ struct ResponseBuilder<'a> {
     wanted: &'a [Wanted],
     found: BTreeMap<PartitionId, Found>,
     room: Room,
-    node_endpoints: Vec<FetchResponseNodeEndpoint>,
+    node_endpoints: Vec<NodeEndpoint>,
 }
 
 impl<'a> ResponseBuilder<'a> {
@@ -600,25 +599,22 @@ pub(super) fn name_leader(
     view: &View,
     assignment: LaneAssignment,
     error: KafkaError,
-    endpoints: &mut Vec<FetchResponseNodeEndpoint>,
-) -> FetchResponseLeaderIdAndEpoch {
+    endpoints: &mut Vec<NodeEndpoint>,
+) -> LeaderIdAndEpoch {
     let is_misdirected = error == KafkaError::NOT_LEADER_OR_FOLLOWER;
     let Some(leader) = is_misdirected.then(|| view.leader_node(assignment.lane)).flatten() else {
-        return FetchResponseLeaderIdAndEpoch::default();
+        return LeaderIdAndEpoch::default();
     };
     if endpoints.iter().all(|known| known.node_id != leader.id) {
         let leader = view.node_through(leader, broker.identity().listener);
-        endpoints.push(FetchResponseNodeEndpoint {
+        endpoints.push(NodeEndpoint {
             node_id: leader.id,
             host: leader.host.into(),
             port: leader.port.into(),
             rack: leader.rack.map(Into::into),
         });
     }
-    FetchResponseLeaderIdAndEpoch {
-        leader_id: leader.id,
-        leader_epoch: view.kafka_leader_epoch(assignment),
-    }
+    LeaderIdAndEpoch { leader_id: leader.id, leader_epoch: view.kafka_leader_epoch(assignment) }
 }
 
 /// Kafka's rule for the size of a response: only its very first batch may exceed the limits (KIP-74).

@@ -33,12 +33,10 @@ use super::start_offsets::start_offsets;
 use crate::codec::Uuid;
 use crate::message::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
-    OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition,
-    OffsetDeleteResponseTopic, OffsetFetchRequest, OffsetFetchRequestGroup,
-    OffsetFetchRequestTopics, OffsetFetchResponse, OffsetFetchResponseGroup,
-    OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic,
-    OffsetFetchResponseTopics,
+    OffsetCommitResponse, OffsetCommitResponseTopic, OffsetDeleteRequest, OffsetDeleteResponse,
+    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponse,
+    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopic, OffsetFetchResponseTopics, PartitionError, TopicErrors,
 };
 use crate::{Broker, KafkaError, ids};
 
@@ -116,7 +114,7 @@ pub(super) async fn offset_commit(
                 Ok(id) => errors.get(&id).copied().unwrap_or(KafkaError::NONE),
                 Err(error) => error,
             };
-            OffsetCommitResponsePartition { partition_index: partition.partition_index, error_code }
+            PartitionError { partition_index: partition.partition_index, error_code }
         });
         topics.push(OffsetCommitResponseTopic { name, topic_id, partitions: answers.collect() });
     }
@@ -601,7 +599,7 @@ pub(super) async fn offset_delete(
 async fn delete_offsets(
     broker: &Broker,
     request: OffsetDeleteRequest,
-) -> Result<Vec<OffsetDeleteResponseTopic>, KafkaError> {
+) -> Result<Vec<TopicErrors>, KafkaError> {
     broker.require_group(Operation::Delete, &request.group_id)?;
     if !is_group_name(&request.group_id) {
         return Err(KafkaError::INVALID_GROUP_ID);
@@ -640,10 +638,10 @@ async fn delete_offsets(
                 Ok(_) => KafkaError::NONE,
                 Err(error) => error,
             };
-            OffsetDeleteResponsePartition { partition_index, error_code }
+            PartitionError { partition_index, error_code }
         });
         let partitions = partitions.collect();
-        topics.push(OffsetDeleteResponseTopic { name: topic.name, partitions });
+        topics.push(TopicErrors { name: topic.name, partitions });
     }
     Ok(topics)
 }

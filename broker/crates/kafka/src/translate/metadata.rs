@@ -17,10 +17,10 @@ use super::topics::creation_with_defaults;
 use crate::codec::Uuid;
 use crate::message::{
     DescribeClusterRequest, DescribeClusterResponse, DescribeClusterResponseBroker,
-    DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
-    DescribeTopicPartitionsResponseCursor, DescribeTopicPartitionsResponsePartition,
-    DescribeTopicPartitionsResponseTopic, MetadataRequest, MetadataRequestTopic, MetadataResponse,
-    MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+    DescribeTopicPartitionsCursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
+    DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
+    MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
+    MetadataResponsePartition, MetadataResponseTopic,
 };
 use crate::{Broker, KafkaError, Need};
 
@@ -394,7 +394,7 @@ fn partitions_page(
     let mut room = request.response_partition_limit.clamp(1, PAGE_PARTITIONS_MAX) as usize;
     for name in all.map(|topic| &*topic.name).chain(names.range(first_name..).copied()) {
         let continue_at = |partition_index| {
-            Some(DescribeTopicPartitionsResponseCursor { topic_name: name.into(), partition_index })
+            Some(DescribeTopicPartitionsCursor { topic_name: name.into(), partition_index })
         };
         if room == 0 {
             page.next_cursor = continue_at(0);

@@ -30,8 +30,8 @@ use crate::exchange::Broker;
 use crate::message::{
     AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest,
     AddPartitionsToTxnResponse, EndTxnRequest, EndTxnResponse, InitProducerIdRequest,
-    InitProducerIdResponse, OffsetCommitRequestPartition, TransactionPartitionResult,
-    TransactionTopicResult, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+    InitProducerIdResponse, OffsetCommitRequestPartition, PartitionError, TopicErrors,
+    TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
 use crate::{KafkaError, ids};
 
@@ -345,10 +345,8 @@ fn transaction_error(refusal: Refusal, fenced: KafkaError) -> KafkaError {
 pub(super) fn topic_result(
     name: &str,
     partitions: impl Iterator<Item = (i32, KafkaError)>,
-) -> TransactionTopicResult {
-    let partitions = partitions.map(|(partition_index, error_code)| TransactionPartitionResult {
-        partition_index,
-        error_code,
-    });
-    TransactionTopicResult { name: name.into(), partitions: partitions.collect() }
+) -> TopicErrors {
+    let partitions = partitions
+        .map(|(partition_index, error_code)| PartitionError { partition_index, error_code });
+    TopicErrors { name: name.into(), partitions: partitions.collect() }
 }

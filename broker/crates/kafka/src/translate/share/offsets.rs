@@ -16,12 +16,12 @@ use super::{check_group, error_of};
 use crate::codec::Uuid;
 use crate::message::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestTopic,
-    AlterShareGroupOffsetsResponse, AlterShareGroupOffsetsResponsePartition,
-    AlterShareGroupOffsetsResponseTopic, DeleteShareGroupOffsetsRequest,
-    DeleteShareGroupOffsetsResponse, DeleteShareGroupOffsetsResponseTopic,
-    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
-    DescribeShareGroupOffsetsResponse, DescribeShareGroupOffsetsResponseGroup,
-    DescribeShareGroupOffsetsResponsePartition, DescribeShareGroupOffsetsResponseTopic,
+    AlterShareGroupOffsetsResponse, AlterShareGroupOffsetsResponseTopic,
+    DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse,
+    DeleteShareGroupOffsetsResponseTopic, DescribeShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsResponse,
+    DescribeShareGroupOffsetsResponseGroup, DescribeShareGroupOffsetsResponsePartition,
+    DescribeShareGroupOffsetsResponseTopic, PartitionResult,
 };
 use crate::translate::coordinator::{
     GroupFailure, WRONG_REPLY, ask_coordinator, confirmed_live_view,
@@ -247,11 +247,7 @@ async fn restart_queues(
             .and_then(|_| results.next().unwrap_or(Err(WRONG_REPLY)).map_err(partition_failure));
         let (error_code, error_message) = error_of(result.err());
         let partition_index = named.partition_index;
-        partitions.push(AlterShareGroupOffsetsResponsePartition {
-            partition_index,
-            error_code,
-            error_message,
-        });
+        partitions.push(PartitionResult { partition_index, error_code, error_message });
     }
     AlterShareGroupOffsetsResponseTopic {
         topic_name: asked.topic_name.clone(),

@@ -5,11 +5,11 @@ use corelog_base::planted::{self, Bug};
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
     Api, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponseDescribedGroup,
-    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatRequestTopicPartitions,
-    DeleteGroupsRequest, FindCoordinatorRequest, MetadataRequest, OffsetCommitRequest,
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetDeleteRequest,
-    OffsetDeleteRequestPartition, OffsetDeleteRequestTopic, OffsetFetchRequest,
-    OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics, encode_request,
+    ConsumerGroupHeartbeatRequest, DeleteGroupsRequest, FindCoordinatorRequest, MetadataRequest,
+    NamedPartitions, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
+    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, TopicIdPartitions,
+    encode_request,
 };
 use corelog_protocol::ids::LaneId;
 use corelog_protocol::message::{
@@ -85,7 +85,7 @@ impl Scene {
         }
         let owned: Option<Vec<_>> = response.assignment.map(|assignment| {
             let topics = assignment.topic_partitions.into_iter();
-            let owned = topics.map(|topic| ConsumerGroupHeartbeatRequestTopicPartitions {
+            let owned = topics.map(|topic| TopicIdPartitions {
                 topic_id: topic.topic_id,
                 partitions: topic.partitions,
             });
@@ -174,7 +174,7 @@ fn offset_returns_with_its_text_and_epoch_in_every_version() {
             topics: Some(vec![wanted]),
             ..Default::default()
         };
-        let topics = Some(vec![OffsetFetchRequestTopic { name, partition_indexes }]);
+        let topics = Some(vec![NamedPartitions { name, partition_indexes }]);
         let request = OffsetFetchRequest { topics, groups: vec![group], ..all_offsets("g") };
         let response = scene.call(version, &request);
         let old = response.topics.iter().flat_map(|topic| &topic.partitions).map(|answer| {

@@ -9,8 +9,8 @@ use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
     Api, ApiVersionsRequest, ConsumerGroupHeartbeatRequest, FindCoordinatorRequest,
     JoinGroupRequest, JoinGroupRequestProtocol, LeaveGroupRequest, MetadataRequest,
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-    OffsetFetchRequest, OffsetFetchRequestTopic,
+    NamedPartitions, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    OffsetFetchRequest,
 };
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_shard::event::Event;
@@ -175,7 +175,7 @@ fn follower_that_is_far_behind_is_not_in_sync_and_not_offline() {
 fn failed_offset_fetch_makes_each_client_ask_again() {
     let mut cluster = begun();
     let coordinator = coordinator(&mut cluster);
-    let topic = OffsetFetchRequestTopic { name: "t".into(), partition_indexes: vec![0] };
+    let topic = NamedPartitions { name: "t".into(), partition_indexes: vec![0] };
     let request = OffsetFetchRequest {
         group_id: "g".into(),
         topics: Some(vec![topic]),
@@ -204,8 +204,7 @@ fn librdkafkas_admin_client_gets_offsets_from_any_broker_and_never_the_error_tha
     let coordinator = coordinator(&mut cluster);
     let other = (coordinator + 1) % 3;
     let fetch = |cluster: &mut Cluster, broker, software, partitions: Option<Vec<i32>>| {
-        let topic =
-            |partition_indexes| OffsetFetchRequestTopic { name: "t".into(), partition_indexes };
+        let topic = |partition_indexes| NamedPartitions { name: "t".into(), partition_indexes };
         let topics = partitions.map(|partitions| vec![topic(partitions)]);
         let request = OffsetFetchRequest { group_id: "g".into(), topics, ..Default::default() };
 

@@ -60,7 +60,7 @@ fn new_topic(
     replicas: i16,
     configs: &[(&str, &str)],
 ) -> CreateTopicsRequestCreatableTopic {
-    let config = |&(name, value): &(&str, &str)| CreateTopicsRequestCreatableTopicConfig {
+    let config = |&(name, value): &(&str, &str)| NamedConfig {
         name: name.into(),
         value: Some(value.into()),
     };
@@ -411,8 +411,7 @@ fn both_protocols_change_and_see_the_same_configs() {
         policy.synonyms.iter().map(|synonym| (&*synonym.name, synonym.source)).collect();
     assert_eq!(synonyms, [("cleanup.policy", SET_FOR_TOPIC), ("log.cleanup.policy", DEFAULT)]);
 
-    let config =
-        AlterConfigsRequestAlterableConfig { name: "flush.ms".into(), value: Some("8".into()) };
+    let config = NamedConfig { name: "flush.ms".into(), value: Some("8".into()) };
     let resource = AlterConfigsRequestResource {
         resource_type: TOPIC,
         resource_name: "t".into(),

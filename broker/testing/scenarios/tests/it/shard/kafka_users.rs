@@ -52,8 +52,8 @@ fn query(pattern_type_filter: i8, name: Option<&str>) -> DescribeAclsRequest {
     }
 }
 
-fn filter(pattern_type_filter: i8, name: Option<&str>) -> DeleteAclsRequestFilter {
-    DeleteAclsRequestFilter {
+fn filter(pattern_type_filter: i8, name: Option<&str>) -> AclFilter {
+    AclFilter {
         resource_type_filter: ANY,
         resource_name_filter: name.map(Into::into),
         pattern_type_filter,

@@ -4,9 +4,7 @@
 use std::collections::BTreeSet;
 
 use corelog_kafka::KafkaError;
-use corelog_kafka::message::{
-    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatRequestTopicPartitions,
-};
+use corelog_kafka::message::{ConsumerGroupHeartbeatRequest, TopicIdPartitions};
 
 use super::MILLIS;
 use super::client::{Client, Reply, Route};
@@ -76,11 +74,9 @@ impl Incremental {
         let report = std::mem::replace(&mut self.next, Report::Everything);
         if report != Report::Nothing {
             let topics = by_topic(self.owned.iter().map(|place| (*place, place.partition as i32)));
-            let topics = topics.into_iter().map(|(topic, partitions)| {
-                ConsumerGroupHeartbeatRequestTopicPartitions {
-                    topic_id: client.metadata.topic_id(topic),
-                    partitions,
-                }
+            let topics = topics.into_iter().map(|(topic, partitions)| TopicIdPartitions {
+                topic_id: client.metadata.topic_id(topic),
+                partitions,
             });
             request.topic_partitions = Some(topics.collect());
         }

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
-    Api, FindCoordinatorRequest, OffsetCommitRequest, OffsetCommitRequestPartition,
-    OffsetCommitRequestTopic, OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic,
-    OffsetFetchRequestTopics,
+    Api, FindCoordinatorRequest, NamedPartitions, OffsetCommitRequest,
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetFetchRequest,
+    OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
 
 use super::classic::Classic;
@@ -281,7 +281,7 @@ impl Member {
         let (mut old, mut new) = (Vec::new(), Vec::new());
         for (topic, partition_indexes) in by_topic(places) {
             let (name, topic_id) = (topic_name(topic), client.metadata.topic_id(topic));
-            old.push(OffsetFetchRequestTopic {
+            old.push(NamedPartitions {
                 name: name.clone(),
                 partition_indexes: partition_indexes.clone(),
             });

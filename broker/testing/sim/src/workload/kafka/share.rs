@@ -12,8 +12,8 @@ use corelog_kafka::message::{
     DescribeShareGroupOffsetsRequestGroup, FindCoordinatorRequest, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsRequestAlterConfigsResource,
     IncrementalAlterConfigsRequestAlterableConfig, ShareAcknowledgeRequest, ShareFetchRequest,
-    ShareFetchRequestForgottenTopic, ShareFetchResponsePartition, ShareGroupHeartbeatRequest,
-    ShareRequestPartition, ShareRequestTopic,
+    ShareFetchResponsePartition, ShareGroupHeartbeatRequest, ShareRequestPartition,
+    ShareRequestTopic, TopicIdPartitions,
 };
 
 use super::client::{Client, Node, Reply, Route};
@@ -443,11 +443,10 @@ impl Session {
         let forgotten = by_topic(
             self.partitions.difference(&wanted).map(|place| (*place, place.partition as i32)),
         );
-        let forgotten =
-            forgotten.into_iter().map(|(topic, partitions)| ShareFetchRequestForgottenTopic {
-                topic_id: client.metadata.topic_id(topic),
-                partitions,
-            });
+        let forgotten = forgotten.into_iter().map(|(topic, partitions)| TopicIdPartitions {
+            topic_id: client.metadata.topic_id(topic),
+            partitions,
+        });
         let request = ShareFetchRequest {
             group_id,
             member_id,

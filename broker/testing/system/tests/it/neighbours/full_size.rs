@@ -222,7 +222,7 @@ impl Member<'_> {
         let owned = response.assignment.map(|assignment| {
             self.owned_count = assignment.topic_partitions.len();
             let topics = assignment.topic_partitions.into_iter();
-            let owned = topics.map(|topic| ConsumerGroupHeartbeatRequestTopicPartitions {
+            let owned = topics.map(|topic| TopicIdPartitions {
                 topic_id: topic.topic_id,
                 partitions: topic.partitions,
             });
@@ -263,10 +263,8 @@ impl Member<'_> {
     }
 
     fn require_committed(&mut self, offset: i64) -> Result<()> {
-        let topic = |name: &String| OffsetFetchRequestTopic {
-            name: name.clone(),
-            partition_indexes: vec![0],
-        };
+        let topic =
+            |name: &String| NamedPartitions { name: name.clone(), partition_indexes: vec![0] };
         let response = self.call(&OffsetFetchRequest {
             group_id: self.heartbeat.group_id.clone(),
             topics: Some(self.topics.iter().map(topic).collect()),

@@ -65,10 +65,8 @@ fn declared_quotas() -> Vec<AlterClientQuotasRequestEntry> {
 }
 
 fn declare_topic(brokers: &mut Brokers, factor: i16) -> KafkaError {
-    let config = |(name, value): (&str, &str)| CreateTopicsRequestCreatableTopicConfig {
-        name: name.into(),
-        value: Some(value.into()),
-    };
+    let config =
+        |(name, value): (&str, &str)| NamedConfig { name: name.into(), value: Some(value.into()) };
     let topic = new_topic(&format!("factor-{factor}"), 4, factor);
     brokers
         .create(CreateTopicsRequestCreatableTopic { configs: CONFIGS.map(config).into(), ..topic })

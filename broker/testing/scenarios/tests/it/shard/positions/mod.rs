@@ -8,9 +8,8 @@ use corelog_health::report::Fault;
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
     Api, ConsumerGroupHeartbeatRequest, FindCoordinatorRequest, ListOffsetsRequest,
-    ListOffsetsRequestPartition, ListOffsetsRequestTopic, OffsetCommitRequest,
+    ListOffsetsRequestPartition, ListOffsetsRequestTopic, NamedPartitions, OffsetCommitRequest,
     OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetFetchRequest,
-    OffsetFetchRequestTopic,
 };
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
@@ -191,10 +190,8 @@ impl Scene {
     }
 
     fn committed(&mut self, index: i32) -> i64 {
-        let topics = Some(vec![OffsetFetchRequestTopic {
-            name: "t".into(),
-            partition_indexes: vec![index],
-        }]);
+        let topics =
+            Some(vec![NamedPartitions { name: "t".into(), partition_indexes: vec![index] }]);
         let request = OffsetFetchRequest { group_id: "g".into(), topics, ..Default::default() };
         self.kafka(self.coordinator, 7, &request).topics[0].partitions[0].committed_offset
     }
@@ -462,8 +459,7 @@ fn offset_fetch_returns_no_offset_for_a_new_topic_without_a_subscriber() {
     let mut scene = Scene::new();
     scene.join();
     scene.cluster.create_topic("other", 1, None, SECOND);
-    let topics =
-        Some(vec![OffsetFetchRequestTopic { name: "other".into(), partition_indexes: vec![0] }]);
+    let topics = Some(vec![NamedPartitions { name: "other".into(), partition_indexes: vec![0] }]);
     let request = OffsetFetchRequest { group_id: "g".into(), topics, ..Default::default() };
     let response = scene.kafka(scene.coordinator, 7, &request);
     assert_eq!(response.topics[0].partitions[0].committed_offset, -1);

@@ -412,7 +412,7 @@ fn kafka_cluster_samples() -> Vec<(i16, Sample)> {
         operation: 1,
         permission_type: 1,
     };
-    let no_rule = DeleteAclsRequestFilter {
+    let no_rule = AclFilter {
         resource_type_filter: 2,
         resource_name_filter: Some("x".into()),
         pattern_type_filter: 3,
@@ -463,7 +463,7 @@ fn kafka_group_samples(topic: &'static str, group: &'static str) -> Vec<(i16, Sa
     });
     let committed =
         with!(OffsetCommitRequestTopic { name: name(), partitions: vec![Default::default()] });
-    let fetched = OffsetFetchRequestTopic { name: name(), partition_indexes: vec![0] };
+    let fetched = NamedPartitions { name: name(), partition_indexes: vec![0] };
     let deleted = OffsetDeleteRequestTopic { name: name(), partitions: vec![Default::default()] };
     let heartbeat = ConsumerGroupHeartbeatRequest {
         group_id: id(),

@@ -8,7 +8,7 @@ use corelog_kafka::message::{
     DeleteTopicsRequest, DeleteTopicsRequestDeleteTopicState, DescribeGroupsRequest,
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsRequestAlterConfigsResource,
     IncrementalAlterConfigsRequestAlterableConfig, MetadataRequest, MetadataRequestTopic,
-    OffsetFetchRequest, OffsetFetchRequestTopic, ShareFetchRequest, ShareRequestTopic,
+    NamedPartitions, OffsetFetchRequest, ShareFetchRequest, ShareRequestTopic,
 };
 use corelog_protocol::ErrorCode::{AccessDenied, UnknownPartition};
 use corelog_protocol::access::Operation::{All, Alter, Create, Describe, Read, Write};
@@ -208,10 +208,8 @@ fn kafka_request_that_repeats_a_name_gets_few_copies_of_the_answer() {
     for (asked, answered) in [(2, 2), (300, 9)] {
         let describe = with!(DescribeGroupsRequest { groups: vec!["shop".into(); asked] });
         assert_eq!(scene.kafka_call(client, 5, &describe).groups.len(), answered);
-        let topic = with!(OffsetFetchRequestTopic {
-            name: "orders".into(),
-            partition_indexes: vec![0; asked]
-        });
+        let topic =
+            with!(NamedPartitions { name: "orders".into(), partition_indexes: vec![0; asked] });
         let fetch =
             with!(OffsetFetchRequest { group_id: "shop".into(), topics: Some(vec![topic]) });
         assert_eq!(scene.kafka_call(client, 5, &fetch).topics[0].partitions.len(), answered);

@@ -6,7 +6,7 @@ use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, Api, ApiVersionsRequest, EndTxnRequest,
     FetchRequest, ListOffsetsRequest, ListOffsetsRequestPartition, ListOffsetsRequestTopic,
-    OffsetFetchRequest, OffsetFetchRequestTopic, TransactionTopic, TxnOffsetCommitRequest,
+    NamedPartitions, OffsetFetchRequest, TransactionTopic, TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
 use corelog_protocol::ids::PartitionId;
@@ -226,7 +226,7 @@ fn stable_offset_is_neither_stale_after_a_commit_nor_unstable_for_ever() {
     let read = kafka.scene.cluster.shard(0).view().topic("t").unwrap().partition(0).unwrap();
     (0..9).for_each(|_| kafka.scene.produce(read, "input"));
     let (group_id, groups) = (kafka.scene.group_at(2).name, kafka.scene.connect_kafka(2));
-    let wanted = OffsetFetchRequestTopic { name: "t".into(), partition_indexes: vec![0] };
+    let wanted = NamedPartitions { name: "t".into(), partition_indexes: vec![0] };
     let fetch = OffsetFetchRequest {
         group_id: group_id.clone(),
         topics: Some(vec![wanted]),
