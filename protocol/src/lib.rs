@@ -13,7 +13,7 @@
 //! - A login uses a [`sasl`] mechanism, usually [`scram`].
 //!
 //! The broker and the client also share the [`access`] control types, the [`plan`]s for moving replicas, the [`time`]
-//! types, retry [`backoff`], and the [`random`] number generator.
+//! types, retry [`backoff`], [`histogram`] buckets, and the [`random`] number generator.
 //!
 //! Invariant: this crate does no I/O, reads no clock, and never allocates based on a length that it received, except
 //! within the limits of [`compression`]. Every decoder accepts arbitrary bytes and returns a typed error. The file
@@ -50,6 +50,7 @@ pub mod entry;
 pub mod error_code;
 pub mod frame;
 mod generated;
+pub mod histogram;
 pub mod ids;
 pub mod jumps;
 mod layout;

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-const BUCKETS_PER_OCTAVE: u64 = 16;
-const BUCKETS: usize = 61 * BUCKETS_PER_OCTAVE as usize;
+use corelog_protocol::histogram::{bucket_max, bucket_of};
+
+const LINEAR_BITS: u32 = 4;
+const BUCKETS: usize = 61 << LINEAR_BITS;
 
 /// A histogram of latencies. Each value is rounded up, by at most 6 %.
 #[derive(Clone, PartialEq, Eq)]
@@ -21,7 +23,7 @@ impl Default for Latencies {
 impl Latencies {
     /// Adds `nanos`, `count` times.
     pub(crate) fn add(&mut self, nanos: u64, count: u64) {
-        if let Some(bucket) = self.buckets.get_mut(bucket_of(nanos)) {
+        if let Some(bucket) = self.buckets.get_mut(bucket_of::<LINEAR_BITS>(nanos)) {
             *bucket += count;
             self.count += count;
         }
@@ -37,6 +39,11 @@ impl Latencies {
     #[must_use]
     pub fn quantile(&self, share: f64) -> Option<Duration> {
         let rank = (self.count as f64 * share.clamp(0.0, 1.0)).ceil() as u64;
+        self.at_rank(rank)
+    }
+
+    /// The latency at this position in ascending order, counting from 1.
+    fn at_rank(&self, rank: u64) -> Option<Duration> {
         let mut seen = 0;
         self.buckets().find_map(|(top, count)| {
             seen += count;
@@ -48,7 +55,9 @@ impl Latencies {
     /// system.
     pub fn buckets(&self) -> impl Iterator<Item = (Duration, u64)> {
         let used = self.buckets.iter().enumerate().filter(|(_, count)| **count > 0);
-        used.map(|(number, count)| (Duration::from_nanos(top_of(number)), *count))
+        used.map(|(number, count)| {
+            (Duration::from_nanos(bucket_max::<LINEAR_BITS>(number)), *count)
+        })
     }
 
     /// The values that were added after `earlier` was copied from this histogram.
@@ -62,15 +71,7 @@ impl Latencies {
     /// The 99th percentile, ns. None if the histogram is empty.
     pub(crate) fn p99(&self) -> Option<u64> {
         // One value in 100 may be higher.
-        let above_max = self.count / 100;
-        let mut above = 0;
-        for (number, &count) in self.buckets.iter().enumerate().rev() {
-            above += count;
-            if above > above_max {
-                return Some(top_of(number));
-            }
-        }
-        None
+        self.at_rank(self.count - self.count / 100).map(|top| top.as_nanos() as u64)
     }
 
     pub(crate) fn clear(&mut self) {
@@ -85,23 +86,6 @@ impl std::fmt::Debug for Latencies {
     }
 }
 
-/// Numbers below 32 have a bucket each. Above that, the top five bits select the bucket.
-fn bucket_of(nanos: u64) -> usize {
-    let octave = u64::from(nanos.max(1).ilog2()).saturating_sub(4);
-    (octave * BUCKETS_PER_OCTAVE + (nanos >> octave)) as usize
-}
-
-/// Largest number in a bucket.
-fn top_of(bucket: usize) -> u64 {
-    let bucket = bucket as u64;
-    if bucket < 2 * BUCKETS_PER_OCTAVE {
-        return bucket;
-    }
-    let octave = bucket / BUCKETS_PER_OCTAVE - 1;
-    let mantissa = bucket - octave * BUCKETS_PER_OCTAVE;
-    ((u128::from(mantissa + 1) << octave) - 1).min(u128::from(u64::MAX)) as u64
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -110,12 +94,12 @@ mod tests {
     fn bucket_top_is_at_most_6_percent_above_each_number() {
         let edges = (0..64).flat_map(|bit| [(1u64 << bit) - 1, 1 << bit, (1 << bit) + 1]);
         for nanos in edges.chain([1_000_000, 123_456_789, u64::MAX]) {
-            let bucket = bucket_of(nanos);
+            let bucket = bucket_of::<LINEAR_BITS>(nanos);
             assert!(bucket < BUCKETS, "{nanos}");
-            let top = top_of(bucket);
+            let top = bucket_max::<LINEAR_BITS>(bucket);
             assert!(top >= nanos, "{nanos}: {top}");
             assert!(top - nanos <= nanos / 16, "{nanos}: {top}");
-            assert!(bucket == 0 || top_of(bucket - 1) < nanos, "{nanos}");
+            assert!(bucket == 0 || bucket_max::<LINEAR_BITS>(bucket - 1) < nanos, "{nanos}");
         }
     }
 

@@ -4,12 +4,12 @@
 //! too high. Range: 1 µs to 134 s; longer times count as 134 s.
 
 use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_protocol::histogram;
 
 /// Length of a window.
 pub const WINDOW: Nanos = Nanos::from_secs(60);
 
 const LINEAR_BITS: u32 = 3;
-const LINEAR: u64 = 1 << LINEAR_BITS;
 /// Number of powers of two that the buckets cover. 2^27 µs is 134 s.
 const POWERS: usize = 27;
 const BUCKETS: usize = (POWERS - LINEAR_BITS as usize + 1) << LINEAR_BITS;
@@ -51,7 +51,7 @@ impl RecentLatency {
         for at in 0..BUCKETS {
             seen += counts(at);
             if total > 0 && seen >= wanted {
-                return bucket_max(at);
+                return histogram::bucket_max::<LINEAR_BITS>(at);
             }
         }
         0
@@ -72,31 +72,17 @@ impl RecentLatency {
     }
 }
 
-// Values 0 to 7 have a bucket each. For larger values, the power of two selects the row, and the next three bits select
-// the bucket within it.
 fn bucket_of(us: u64) -> usize {
-    let us = us.min((1 << POWERS) - 1);
-    if us < LINEAR {
-        return us as usize;
-    }
-    let power = us.ilog2();
-    let row = (power - LINEAR_BITS + 1) as usize;
-    let column = (us >> (power - LINEAR_BITS)) as usize & (LINEAR as usize - 1);
-    (row << LINEAR_BITS) + column
-}
-
-/// Largest value of a bucket.
-fn bucket_max(bucket: usize) -> u64 {
-    let (row, column) = (bucket >> LINEAR_BITS, (bucket as u64) & (LINEAR - 1));
-    match row {
-        0 => column,
-        _ => ((LINEAR + column + 1) << (row - 1)) - 1,
-    }
+    histogram::bucket_of::<LINEAR_BITS>(us.min((1 << POWERS) - 1))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn bucket_max(bucket: usize) -> u64 {
+        histogram::bucket_max::<LINEAR_BITS>(bucket)
+    }
 
     fn at(secs: u64) -> Monotonic {
         Monotonic(secs * 1_000_000_000)
