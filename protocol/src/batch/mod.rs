@@ -40,5 +40,5 @@ pub use header::{
 };
 pub use marker::{MARKER_BYTES, TransactionOutcome};
 pub use record::{Header, Headers, NewRecord, Record, record_bytes_max};
-pub use varint::{put_varint, take_varint};
+pub use varint::{put_varint, take_varint, unzigzag, zigzag};
 pub use view::{BatchView, RecordCursor, Records};

@@ -66,13 +66,13 @@ fn split_long_varint<const BYTES_MAX: usize>(bytes: &[u8]) -> Result<(u64, &[u8]
 
 /// Maps signed numbers to unsigned ones, so that small absolute values stay small.
 #[inline]
-pub(crate) const fn zigzag(value: i64) -> u64 {
+pub const fn zigzag(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)).cast_unsigned()
 }
 
 /// Inverse of [`zigzag`].
 #[inline]
-pub(crate) const fn unzigzag(value: u64) -> i64 {
+pub const fn unzigzag(value: u64) -> i64 {
     (value >> 1).cast_signed() ^ -((value & 1).cast_signed())
 }
 

@@ -13,6 +13,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 
 use anyhow::{Result, ensure};
 use corelog_protocol::Durability;
+use corelog_protocol::checksum::is_body_intact;
 use corelog_protocol::frame::FrameKind;
 
 use super::ring::{Order, Ring};
@@ -214,7 +215,7 @@ impl<'a> Server<'a> {
         let mut at = 0;
         while let Some(frame) = wire::frame(&connection.received[at..connection.filled])? {
             ensure!(frame.kind == FrameKind::Produce, "the load sent {:?}", frame.kind);
-            ensure!(wire::batch_is_intact(frame.payload), "the load sent a corrupt batch");
+            ensure!(is_body_intact(frame.payload), "the load sent a corrupt batch");
             self.groups.append(frame.payload);
             self.pending.push_back(Request { connection: client, correlation: frame.correlation });
             at += frame.bytes;

@@ -187,14 +187,6 @@ pub fn ack(out: &mut Vec<u8>, correlation: u64, level: Durability, offset: u64) 
     out.extend_from_slice(&ack.encode_frame(correlation));
 }
 
-/// Whether the batch's checksum is valid.
-#[inline]
-pub fn batch_is_intact(payload: &[u8]) -> bool {
-    payload
-        .split_first_chunk::<4>()
-        .is_some_and(|(crc, rest)| u32::from_be_bytes(*crc) == crc32c(rest))
-}
-
 #[cfg(test)]
 mod tests {
     use corelog_protocol::batch::BatchView;
@@ -211,7 +203,7 @@ mod tests {
         let frame = frame(&sent).unwrap().unwrap();
         assert_eq!((frame.kind, frame.correlation), (FrameKind::Produce, 99));
         assert_eq!(Produce::decode(frame.control).unwrap().partition, PartitionId(7));
-        assert!(batch_is_intact(frame.payload));
+        assert!(corelog_protocol::checksum::is_body_intact(frame.payload));
         assert_eq!(frame.bytes, sent.len());
     }
 

@@ -3,6 +3,7 @@
 use std::ops::RangeBounds;
 
 use corelog_base::io::memory::Piece;
+use corelog_protocol::batch::put_varint;
 
 use super::{Field, Nullable, Version};
 
@@ -107,12 +108,8 @@ impl Writer {
         self.encoded.batches.push((self.encoded.bytes.len(), batch));
     }
 
-    fn varint(&mut self, mut value: u32) {
-        while value >= 0x80 {
-            self.encoded.bytes.push(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.encoded.bytes.push(value as u8);
+    fn varint(&mut self, value: u32) {
+        put_varint(&mut self.encoded.bytes, value.into());
     }
 
     /// Writes the length of an array or a byte string. `None` means null.

@@ -13,7 +13,7 @@
 //! Numbers without a type are variable-length integers, as in a batch.
 
 use corelog_base::limits::{PRODUCER_IMAGE_BYTES, PRODUCERS_IMAGE_BYTES_MAX, PRODUCERS_MAX};
-use corelog_protocol::batch::{put_varint, take_varint};
+use corelog_protocol::batch::{put_varint, take_varint, unzigzag, zigzag};
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, ProducerId};
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -216,15 +216,6 @@ impl Pair {
         };
         (producer <= ProducerId::MAX && pair.batches().all(is_possible)).then_some(pair)
     }
-}
-
-/// Maps 0, -1, 1, -2 to 0, 1, 2, 3, so that small negative numbers take few bytes too.
-fn zigzag(number: i64) -> u64 {
-    (number << 1 ^ number >> 63) as u64
-}
-
-fn unzigzag(number: u64) -> i64 {
-    (number >> 1) as i64 ^ -((number & 1) as i64)
 }
 
 fn take<T: TryFrom<u64>>(bytes: &mut &[u8]) -> Option<T> {

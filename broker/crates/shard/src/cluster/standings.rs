@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_base::codec::{DecodeError, Reader, Writer, fields, variants};
+use corelog_base::codec::{self, DecodeError, Reader, fields, variants};
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_base::limits::CLUSTER_VERSION_0_5;
@@ -95,9 +95,7 @@ impl Standing {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let mut writer = Writer::new(FORMAT, 0);
-        writer.put(self);
-        writer.finish()
+        codec::encode_value(FORMAT, self)
     }
 }
 
