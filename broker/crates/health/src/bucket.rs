@@ -43,10 +43,19 @@ pub struct FailedRead {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KeeperReport {
+    /// Why the last attempt to take a restore point failed. `None` after a successful one.
     pub point_failure: Option<Box<str>>,
     pub inspection_failure: Option<Box<str>>,
     /// How many lanes the running inspection has checked, and the total number of lanes.
     pub inspection: Option<(u64, u64)>,
+}
+
+/// Maximum length of a bucket failure's cause in a report.
+const CAUSE_BYTES_MAX: usize = 500;
+
+/// Truncates the cause of a failure to the length that a report may carry.
+pub fn short_cause(cause: &str) -> Box<str> {
+    cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)].into()
 }
 
 impl BucketReport {

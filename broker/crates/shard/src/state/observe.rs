@@ -10,7 +10,7 @@ use corelog_base::io::memory::Memory;
 use corelog_base::io::time::{Nanos, Now};
 use corelog_controller::membership::broker_of;
 use corelog_health::activity::ShardTotals;
-use corelog_health::bucket::{BucketReport, FailedRead, KeeperReport, LaneUse};
+use corelog_health::bucket::{BucketReport, FailedRead, LaneUse, short_cause};
 use corelog_health::observation::{ClusterFacts, Depth, Follower, Observation, Totals};
 use corelog_health::report::{Fault, Membership};
 use corelog_log::FreedEarly;
@@ -33,8 +33,6 @@ const FOLLOWER_SILENCE: Nanos = Nanos::from_secs(2);
 
 /// A producer eviction is reported for this long, so that a scraper that runs every 15 s sees the eviction.
 const EVICTION_REPORT_MS: u64 = 16_000;
-/// Maximum length of a bucket failure's cause in a report.
-const CAUSE_BYTES_MAX: usize = 500;
 
 impl Shard {
     /// Returns an observation of the shard. The call consumes the traffic counts and the reports that have accumulated
@@ -124,12 +122,7 @@ impl ShardState {
         let requests = cx.bucket.counts();
 
         let leading = self.controller.as_ref().filter(|controller| controller.is_leading());
-        let keeper =
-            leading.map(|controller| controller.keeper().status()).map(|status| KeeperReport {
-                point_failure: status.point_failure.as_deref().map(short_cause),
-                inspection_failure: status.inspection_failure.as_deref().map(short_cause),
-                inspection: status.inspection,
-            });
+        let keeper = leading.map(|controller| controller.keeper().report());
 
         // A broker that cannot reach the bucket soon stops leading lanes. It then uploads nothing, so no upload would
         // reveal the failure.
@@ -205,11 +198,6 @@ fn observe_tier(lane: &Lane) -> BucketReport {
     let upload_failure =
         status.upload_failure.map(|error| (lane.id(), short_cause(&error.to_string())));
     BucketReport { lanes: vec![used], upload_failure, read_failure, ..BucketReport::default() }
-}
-
-/// Truncates a failure's cause, which may quote a server response of any length.
-fn short_cause(cause: &str) -> Box<str> {
-    cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)].into()
 }
 
 fn observe_lane(lane: &mut Lane, me: BrokerId, now: Now, into: &mut Observation) {

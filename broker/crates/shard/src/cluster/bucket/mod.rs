@@ -26,6 +26,7 @@ use corelog_controller::bucket::{
     BUCKET_TEXT_BYTES_MAX, BucketChange, BucketRecord, BucketRole, Defects,
 };
 use corelog_controller::{Command, State};
+use corelog_health::bucket::{KeeperReport, short_cause};
 use corelog_remote_log::Bucket;
 use corelog_remote_log::claim::Claim;
 use corelog_remote_log::cut::{CutAddress, CutMessage};
@@ -61,16 +62,6 @@ struct Owning {
     generation: u64,
     points: Points,
     inspections: Inspections,
-}
-
-/// The state of the keeper's work. Empty unless this broker is the controller leader.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct KeeperStatus {
-    /// Why the last attempt to take a restore point failed. `None` after a successful one.
-    pub point_failure: Option<String>,
-    pub inspection_failure: Option<String>,
-    /// The number of lanes that the running inspection has checked, and the total number of lanes.
-    pub inspection: Option<(u64, u64)>,
 }
 
 /// Actions that the keeper asks its shard to perform.
@@ -165,11 +156,12 @@ impl Keeper {
         }
     }
 
-    pub fn status(&self) -> KeeperStatus {
-        let Duty::Owning(owning) = &self.duty else { return KeeperStatus::default() };
-        KeeperStatus {
-            point_failure: owning.points.failure().map(str::to_owned),
-            inspection_failure: owning.inspections.failure().map(str::to_owned),
+    /// The state of the keeper's work. Empty unless this broker is the controller leader.
+    pub fn report(&self) -> KeeperReport {
+        let Duty::Owning(owning) = &self.duty else { return KeeperReport::default() };
+        KeeperReport {
+            point_failure: owning.points.failure().map(short_cause),
+            inspection_failure: owning.inspections.failure().map(short_cause),
             inspection: owning.inspections.progress(),
         }
     }
