@@ -13,12 +13,6 @@ impl Crc {
         Self { value: 0 }
     }
 
-    /// Continues from the checksum of all previous pieces.
-    #[must_use]
-    pub const fn resume(value: u32) -> Self {
-        Self { value }
-    }
-
     /// Adds the next piece.
     #[inline]
     pub fn update(&mut self, bytes: &[u8]) {
@@ -114,7 +108,6 @@ mod tests {
         for cut in 0..=9 {
             let mut crc = Crc::new();
             crc.update(&b"123456789"[..cut]);
-            let mut crc = Crc::resume(crc.value());
             crc.update(&b"123456789"[cut..]);
             assert_eq!(crc.value(), 0xe306_9283);
         }

@@ -363,10 +363,4 @@ impl BatchHeader {
         let Self { offsets, record_count: count, .. } = *self;
         if count == offsets { Ok(()) } else { Err(BatchError::Offsets { count, offsets }) }
     }
-
-    /// Length of the whole batch in bytes.
-    #[inline]
-    pub const fn batch_bytes(&self) -> usize {
-        BATCH_HEADER_BYTES + self.records_len as usize
-    }
 }

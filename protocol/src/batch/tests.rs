@@ -158,7 +158,7 @@ fn header_can_be_checked_before_the_records_arrive() {
     builder.push(&record(0, &[3; 5000])).unwrap();
     let bytes = builder.finish();
     let header = BatchHeader::check(&bytes[..BATCH_HEADER_BYTES], bytes.len()).unwrap();
-    assert_eq!(header.batch_bytes(), bytes.len());
+    assert_eq!(BATCH_HEADER_BYTES + header.records_len as usize, bytes.len());
     assert!(BatchHeader::check(&bytes[..BATCH_HEADER_BYTES], BATCH_HEADER_BYTES + 6).is_err());
 }
 
