@@ -64,7 +64,8 @@ structs! {
         groups: Vec<OffsetFetchResponseGroup>, in 8..;
     }
     OffsetFetchResponseTopic {
-        name: String;
+        name: String, in ..=9;
+        topic_id: Uuid, in 10..;
         partitions: Vec<OffsetFetchResponsePartition>;
     }
     OffsetFetchResponsePartition {
@@ -76,19 +77,7 @@ structs! {
     }
     OffsetFetchResponseGroup {
         group_id: String;
-        topics: Vec<OffsetFetchResponseTopics>;
-        error_code: KafkaError;
-    }
-    OffsetFetchResponseTopics {
-        name: String, in ..=9;
-        topic_id: Uuid, in 10..;
-        partitions: Vec<OffsetFetchResponsePartitions>;
-    }
-    OffsetFetchResponsePartitions {
-        partition_index: i32;
-        committed_offset: i64;
-        committed_leader_epoch: i32 = -1;
-        metadata: Option<String>;
+        topics: Vec<OffsetFetchResponseTopic>;
         error_code: KafkaError;
     }
 }

@@ -35,8 +35,8 @@ use crate::message::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetCommitResponse, OffsetCommitResponseTopic, OffsetDeleteRequest, OffsetDeleteResponse,
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponse,
-    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
-    OffsetFetchResponseTopic, OffsetFetchResponseTopics, PartitionError, TopicErrors,
+    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponseTopic,
+    PartitionError, TopicErrors,
 };
 use crate::{Broker, KafkaError, ids};
 
@@ -246,21 +246,7 @@ pub(super) async fn offset_fetch(
     let wanted =
         OffsetFetchRequestGroup { group_id: request.group_id, topics, ..Default::default() };
     let group = fetch_group(broker, view, wanted, request.require_stable).await;
-    let topics = group.topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.into_iter().map(|answer| OffsetFetchResponsePartition {
-            partition_index: answer.partition_index,
-            committed_offset: answer.committed_offset,
-            committed_leader_epoch: answer.committed_leader_epoch,
-            metadata: answer.metadata,
-            error_code: answer.error_code,
-        });
-        OffsetFetchResponseTopic { name: topic.name, partitions: partitions.collect() }
-    });
-    OffsetFetchResponse {
-        topics: topics.collect(),
-        error_code: group.error_code,
-        ..Default::default()
-    }
+    OffsetFetchResponse { topics: group.topics, error_code: group.error_code, ..Default::default() }
 }
 
 async fn fetch_group(
@@ -271,7 +257,7 @@ async fn fetch_group(
 ) -> OffsetFetchResponseGroup {
     let listed = wanted.topics.iter().flatten();
     let partitions: usize = listed.clone().map(|topic| topic.partition_indexes.len()).sum();
-    broker.reserve(partitions * size_of::<OffsetFetchResponsePartitions>()).await;
+    broker.reserve(partitions * size_of::<OffsetFetchResponsePartition>()).await;
     let allowed = broker.require_group(Operation::Describe, &wanted.group_id);
     let result = match allowed.map_err(KafkaError::from).and(view) {
         Ok(view) => fetch_topics(broker, view, &wanted, requires_stable).await,
@@ -346,7 +332,7 @@ async fn fetch_topics(
     view: &View,
     wanted: &OffsetFetchRequestGroup,
     requires_stable: bool,
-) -> Result<Vec<OffsetFetchResponseTopics>, KafkaError> {
+) -> Result<Vec<OffsetFetchResponseTopic>, KafkaError> {
     let mut reader =
         OffsetReader::new(broker, &wanted.group_id, member_of(wanted), requires_stable);
     let Some(listed) = &wanted.topics else {
@@ -428,7 +414,7 @@ impl<'a> OffsetReader<'a> {
         view: &View,
         partition: PartitionId,
         index: i32,
-    ) -> OffsetFetchResponsePartitions {
+    ) -> OffsetFetchResponsePartition {
         match self.offsets.get(&partition) {
             _ if self.unstable.as_ref().is_some_and(|all| all.contains(&partition)) => {
                 without_offset(index, KafkaError::UNSTABLE_OFFSET_COMMIT)
@@ -533,7 +519,7 @@ fn answer_all(
     broker: &Broker,
     view: &View,
     reader: &OffsetReader<'_>,
-) -> Vec<OffsetFetchResponseTopics> {
+) -> Vec<OffsetFetchResponseTopic> {
     let mut topics = BTreeMap::new();
     for id in reader.offsets.keys() {
         let Some(topic) = view.state().topic_of(*id) else { continue };
@@ -541,7 +527,7 @@ fn answer_all(
         if !broker.rights(view).on_topic(Operation::Describe, &topic.name) {
             continue;
         }
-        let answer = topics.entry(topic.id).or_insert_with(|| OffsetFetchResponseTopics {
+        let answer = topics.entry(topic.id).or_insert_with(|| OffsetFetchResponseTopic {
             name: topic.name.to_string(),
             topic_id: ids::topic_uuid(broker.cluster(), topic),
             partitions: Vec::new(),
@@ -553,9 +539,9 @@ fn answer_all(
 
 fn answer_topic(
     topic: &OffsetFetchRequestTopics,
-    answer: impl FnMut(i32) -> OffsetFetchResponsePartitions,
-) -> OffsetFetchResponseTopics {
-    OffsetFetchResponseTopics {
+    answer: impl FnMut(i32) -> OffsetFetchResponsePartition,
+) -> OffsetFetchResponseTopic {
+    OffsetFetchResponseTopic {
         name: topic.name.clone(),
         topic_id: topic.topic_id,
         partitions: topic.partition_indexes.iter().copied().map(answer).collect(),
@@ -566,8 +552,8 @@ fn with_offset(
     partition_index: i32,
     committed: &CommittedOffset,
     epoch: Option<i32>,
-) -> OffsetFetchResponsePartitions {
-    OffsetFetchResponsePartitions {
+) -> OffsetFetchResponsePartition {
+    OffsetFetchResponsePartition {
         partition_index,
         committed_offset: i64::try_from(committed.offset.0).unwrap_or(i64::MAX),
         committed_leader_epoch: epoch.unwrap_or(NO_LEADER_EPOCH),
@@ -576,8 +562,8 @@ fn with_offset(
     }
 }
 
-fn without_offset(partition_index: i32, error_code: KafkaError) -> OffsetFetchResponsePartitions {
-    OffsetFetchResponsePartitions {
+fn without_offset(partition_index: i32, error_code: KafkaError) -> OffsetFetchResponsePartition {
+    OffsetFetchResponsePartition {
         partition_index,
         committed_offset: NO_OFFSET,
         committed_leader_epoch: NO_LEADER_EPOCH,
