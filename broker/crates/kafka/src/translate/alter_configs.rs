@@ -39,7 +39,7 @@ pub(super) async fn incremental_alter_configs(
     broker: &Broker,
     request: IncrementalAlterConfigsRequest,
 ) -> AlterConfigsResponse {
-    alter_and_respond(broker, request, Unnamed::Keep).await
+    alter(broker, request, Unnamed::Keep).await
 }
 
 /// Handles the older AlterConfigs request, which replaces all configs of a resource.
@@ -63,36 +63,15 @@ pub(super) async fn alter_configs(
 
     let request =
         IncrementalAlterConfigsRequest { resources, validate_only: request.validate_only };
-    alter_and_respond(broker, request, Unnamed::Delete).await
+    alter(broker, request, Unnamed::Delete).await
 }
 
-async fn alter_and_respond(
+/// Responds with one result per resource, in order.
+async fn alter(
     broker: &Broker,
     request: IncrementalAlterConfigsRequest,
     unnamed: Unnamed,
 ) -> AlterConfigsResponse {
-    let results = alter(broker, &request, unnamed).await;
-
-    let mut response = AlterConfigsResponse::default();
-    for (resource, result) in request.resources.into_iter().zip(results) {
-        let (error_code, error_message) = error_of(result);
-        let Resource { resource_type, resource_name, .. } = resource;
-        response.responses.push(AlterConfigsResponseResource {
-            error_code,
-            error_message,
-            resource_type,
-            resource_name,
-        });
-    }
-    response
-}
-
-/// Returns one result per resource, in order.
-async fn alter(
-    broker: &Broker,
-    request: &IncrementalAlterConfigsRequest,
-    unnamed: Unnamed,
-) -> Vec<Result<(), Failure>> {
     let resources = &request.resources;
     let duplicates = repeated(
         resources.iter().map(|resource| (resource.resource_type, &resource.resource_name)),
@@ -135,7 +114,20 @@ async fn alter(
         GROUP => group_results.next().expect("each group has a result").map(drop),
         other => check_unchanged(other, &changes_of(resource)?),
     };
-    resources.iter().map(result_of).collect()
+    let results: Vec<_> = resources.iter().map(result_of).collect();
+
+    let mut response = AlterConfigsResponse::default();
+    for (resource, result) in request.resources.into_iter().zip(results) {
+        let (error_code, error_message) = error_of(result);
+        let Resource { resource_type, resource_name, .. } = resource;
+        response.responses.push(AlterConfigsResponseResource {
+            error_code,
+            error_message,
+            resource_type,
+            resource_name,
+        });
+    }
+    response
 }
 
 fn config_changes(operations: &[Operation]) -> Result<Vec<ConfigChange>, Failure> {

@@ -30,6 +30,7 @@ use super::coordinator::{
 use super::leaders::{call_coordinator, has_missed_coordinator};
 use super::repeats::Repeats;
 use super::start_offsets::start_offsets;
+use super::transactions::view_that;
 use crate::codec::Uuid;
 use crate::message::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -129,9 +130,8 @@ async fn view_for_commit(
     topics: &[OffsetCommitRequestTopic],
 ) -> Result<Arc<View>, KafkaError> {
     broker.require_group(Operation::Read, group)?;
-    let view = broker.view();
-    let is_known = |wanted: &OffsetCommitRequestTopic| {
-        find_topic(broker, &view, Operation::Read, &wanted.name, wanted.topic_id).is_ok_and(
+    let is_known = |view: &View, wanted: &OffsetCommitRequestTopic| {
+        find_topic(broker, view, Operation::Read, &wanted.name, wanted.topic_id).is_ok_and(
             |topic| {
                 let mut indexes =
                     wanted.partitions.iter().map(|partition| partition.partition_index);
@@ -139,10 +139,7 @@ async fn view_for_commit(
             },
         )
     };
-    if topics.iter().all(is_known) {
-        return Ok(view);
-    }
-    confirmed_live_view(broker).await.map(|live| live.view).map_err(|failure| failure.error)
+    view_that(broker, |view| topics.iter().all(|wanted| is_known(view, wanted))).await
 }
 
 pub(super) fn offset_change(
