@@ -113,9 +113,8 @@ impl Callers {
         match self {
             Self::One(caller) => caller..=caller,
             Self::ForwardedFor { shard, conn } => {
-                let caller =
-                    |job| Caller::Shard { shard, token: Token { conn, job: JobId::unpack(job) } };
-                caller(0)..=caller(u64::MAX)
+                let caller = |job| Caller::Shard { shard, token: Token { conn, job } };
+                caller(JobId::MIN)..=caller(JobId::MAX)
             }
             Self::OfConnection(conn) => {
                 let [lowest, .., highest] = RequestClass::ALL;
@@ -145,7 +144,7 @@ mod tests {
                 assert!(!callers.contains(on(Conn { index: 2, ..conn })));
             }
         }
-        let token = Token { conn, job: JobId::unpack(3) };
+        let token = Token { conn, job: JobId { index: 3, generation: 0 } };
         let forwarded = Caller::Shard { shard: ShardId(1), token };
         assert!(!callers.contains(forwarded));
         assert!(Callers::ForwardedFor { shard: ShardId(1), conn }.contains(forwarded));

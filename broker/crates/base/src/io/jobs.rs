@@ -8,14 +8,9 @@ pub struct JobId {
 }
 
 impl JobId {
-    /// Packs the id into one number, for use as a token.
-    pub fn pack(self) -> u64 {
-        u64::from(self.generation) << 32 | u64::from(self.index)
-    }
-
-    pub fn unpack(packed: u64) -> Self {
-        Self { index: packed as u32, generation: (packed >> 32) as u32 }
-    }
+    /// The bounds of all ids, for range queries.
+    pub const MIN: Self = Self { index: 0, generation: 0 };
+    pub const MAX: Self = Self { index: u32::MAX, generation: u32::MAX };
 }
 
 #[derive(Debug)]
@@ -92,7 +87,7 @@ mod tests {
         assert_eq!(first.index, second.index);
         assert_eq!(jobs.get_mut(first), None);
         assert_eq!(jobs.remove(first), None);
-        assert_eq!(jobs.get(JobId::unpack(second.pack())), Some(&"second"));
+        assert_eq!(jobs.get(second), Some(&"second"));
         assert_eq!(jobs.len(), 1);
     }
 }

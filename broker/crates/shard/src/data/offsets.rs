@@ -132,7 +132,7 @@ impl OffsetsJobs {
 
     /// Continues the requests whose pause is over.
     pub fn wake(&mut self, now: Monotonic) {
-        for (_, id) in self.paused.extract_if(..=(now, JobId::unpack(u64::MAX)), |_| true) {
+        for (_, id) in self.paused.extract_if(..=(now, JobId::MAX), |_| true) {
             self.ready.push_back(id);
         }
     }

@@ -20,7 +20,7 @@ impl CallerIndex {
 
     pub fn jobs_of(&self, callers: Callers) -> Vec<JobId> {
         let (first, last) = callers.range().into_inner();
-        let jobs = self.0.range((first, JobId::unpack(0))..=(last, JobId::unpack(u64::MAX)));
+        let jobs = self.0.range((first, JobId::MIN)..=(last, JobId::MAX));
         jobs.map(|&(_, id)| id).collect()
     }
 }
