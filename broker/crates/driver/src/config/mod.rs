@@ -294,11 +294,6 @@ impl Config {
         layout::overlay(&mut table, &known, layout)?;
         environment::overlay(&mut table, &known, variables)?;
         sizes::replace_with_numbers(&mut table, "")?;
-        if matches!(table.get("cluster"), Some(toml::Value::String(_))) {
-            return Err(ConfigError(
-                "`cluster` is a table now: write `id` in [cluster] for what was `cluster`.".into(),
-            ));
-        }
         let config: Self = table.clone().try_into().map_err(|error| wrong_value(table, &error))?;
         config.check()?;
         Ok(config)
@@ -521,7 +516,7 @@ mod tests {
             ("shards = 3\ncores = [0, 1]", "list a core for each shard"),
             ("cores = [1, 1]", "a core of its own"),
             ("[log]\nsegment_bytes = 1", "`log.segment_bytes` is 1: choose a value from 65536"),
-            ("cluster = \"0\"", "write `id` in [cluster]"),
+            ("cluster = \"0\"", "`cluster` has an invalid value"),
             ("listen = \"nowhere\"", "`listen` has an invalid value"),
             (
                 "[log]\nsegment_bytes = \"large\"",
