@@ -126,6 +126,26 @@ fn varint(mut value: usize) -> Vec<u8> {
 }
 
 #[test]
+fn zstd_frame_that_declares_a_huge_window_is_decoded() {
+    use std::io::Write;
+
+    for (window_log, repeats) in [(25, 1), (27, 1), (27, 200_000)] {
+        let mut encoder = ::zstd::Encoder::new(Vec::new(), 3).unwrap();
+        encoder.window_log(window_log).unwrap();
+        let plain = b"hello".repeat(repeats);
+        encoder.write_all(&plain).unwrap();
+        // A flush before the end keeps the encoder from learning the size, as in Java's producer.
+        encoder.flush().unwrap();
+        let frame = encoder.finish().unwrap();
+        assert_eq!(u32::from(frame[5] >> 3) + 10, window_log);
+
+        let mut out = Vec::new();
+        assert_eq!(Codec::default().zstd.unpack(&frame, &mut out, UNPACKED_BYTES_MAX), Ok(()));
+        assert!(out == plain);
+    }
+}
+
+#[test]
 fn wrong_content_size_in_a_zstd_frame_is_refused() {
     let mut codec = Codec::default();
     let mut packed = Vec::new();

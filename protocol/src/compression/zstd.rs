@@ -15,6 +15,12 @@ const LEVEL: i32 = zstd::DEFAULT_COMPRESSION_LEVEL;
 /// a frame declares. 2^24 bytes is 16 MiB, the maximum size of a whole batch.
 const WINDOW_LOG_MAX: u32 = 24;
 
+/// The window descriptor of a frame's header for that size (RFC 8878, section 3.1.1.1.2).
+const WINDOW_DESCRIPTOR_MAX: u8 = (WINDOW_LOG_MAX as u8 - 10) << 3;
+const MAGIC: [u8; 4] = 0xFD2F_B528_u32.to_le_bytes();
+/// The flag of a frame that has no window descriptor.
+const SINGLE_SEGMENT: u8 = 0x20;
+
 /// Minimum growth of the output buffer.
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -61,6 +67,17 @@ impl Zstd {
         let decoder = self.decoder()?;
         decoder.reinit().map_err(|_| PackFault::Garbage)?;
         let mut input = InBuffer::around(frame);
+
+        // Java's levels 20 to 22 declare a window of up to 128 MiB, even for five bytes. No match can reach further back
+        // than the output is long, so the decoder gets a header with a window that it accepts.
+        if let Some(&[a, b, c, d, flags, window]) = frame.first_chunk()
+            && [a, b, c, d] == MAGIC
+            && flags & SINGLE_SEGMENT == 0
+        {
+            let header = [a, b, c, d, flags, window.min(WINDOW_DESCRIPTOR_MAX)];
+            decoder.run_on_buffers(&header, &mut []).map_err(|_| PackFault::Garbage)?;
+            input.set_pos(header.len());
+        }
         loop {
             out.reserve(CHUNK_BYTES);
             let before = (input.pos(), out.len());
@@ -95,7 +112,7 @@ impl Zstd {
 /// Counts the blocks of a frame by their headers (RFC 8878, section 3.1.1), up to `count_max`.
 pub(super) fn block_count(frame: &[u8], count_max: u64) -> u64 {
     let descriptor = usize::from(frame.get(4).copied().unwrap_or_default());
-    let is_single_segment = descriptor & 0x20 != 0;
+    let is_single_segment = descriptor & usize::from(SINGLE_SEGMENT) != 0;
     let window_bytes = usize::from(!is_single_segment);
     let dictionary_bytes = [0, 1, 2, 4][descriptor & 3];
     let size_bytes = [usize::from(is_single_segment), 2, 4, 8][descriptor >> 6];
