@@ -149,6 +149,20 @@ fn target_of(
             lane.id
         )));
     };
+
+    // Kafka's `--verify` compares the lists, so it would wait forever for an order that the lane cannot take.
+    let followers =
+        lane.replicas.iter().map(|replica| replica.broker).filter(|broker| *broker != leader);
+    let possible: Vec<_> = std::iter::once(leader).chain(followers).take(brokers.len()).collect();
+    if brokers != possible {
+        let possible: Vec<u32> = possible.iter().map(|broker| broker.0).collect();
+        return Err(invalid_assignment(format!(
+            "only the first broker can be chosen, and the others keep their order in lane {}: ask for the brokers \
+             {possible:?}",
+            lane.id
+        )));
+    }
+
     let listed_first = listed.replicas.first().and_then(|&node| assigner.broker_of(node));
     Ok(Target {
         lane: lane.id,

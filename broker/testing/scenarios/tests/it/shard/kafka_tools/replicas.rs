@@ -161,13 +161,27 @@ fn reassignment_changes_the_factor_of_a_whole_topic_or_the_leader_of_a_whole_lan
     let mut brokers = Brokers::cluster(3, 3);
     assert_eq!(brokers.create(assigned("t", &[&[1], &[1], &[2]])), OK);
     assert_eq!(reassign(&mut brokers, &[&[1, 2]]), [KafkaError::INVALID_REPLICATION_FACTOR]);
-    assert_eq!(reassign(&mut brokers, &[&[1, 2], &[1, 3], &[2, 1]]), [OK; 3]);
+    assert_eq!(reassign(&mut brokers, &[&[1, 2], &[1, 2], &[2, 3]]), [OK; 3]);
     assert!(brokers.replicas("t").iter().all(|nodes| nodes.len() == 2));
 
-    assert_eq!(reassign(&mut brokers, &[&[3, 1], &[1, 3]]), [NO_LANE, OK], "they share a lane");
+    assert_eq!(reassign(&mut brokers, &[&[3, 1], &[1, 2]]), [NO_LANE, OK], "they share a lane");
     assert_eq!(leaders(&mut brokers), [1, 1, 2]);
     assert_eq!(reassign(&mut brokers, &[&[3, 1]]), [OK]);
     assert_eq!(leaders(&mut brokers), [3, 3, 2]);
+}
+
+#[test]
+fn accepted_reassignment_reads_back_as_it_was_given() {
+    let mut brokers = Brokers::cluster(3, 3);
+    assert_eq!(brokers.create(assigned("t", &[&[1, 2, 3]])), OK);
+    let mut accepted = 0;
+    for wanted in [&[1, 3, 2][..], &[2, 3, 1], &[2, 1, 3], &[2, 3], &[3, 2], &[1, 3, 2]] {
+        let before = brokers.replicas("t");
+        let is_accepted = reassign(&mut brokers, &[wanted]) == [OK];
+        assert_eq!(brokers.replicas("t"), if is_accepted { vec![wanted.to_vec()] } else { before });
+        accepted += usize::from(is_accepted);
+    }
+    assert_eq!(accepted, 3);
 }
 
 #[test]
