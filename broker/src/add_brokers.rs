@@ -1,7 +1,7 @@
 //! `corelogd add-brokers`: writes the files that additional brokers need in order to join this broker. Works offline,
 //! like `init.rs`.
 
-use std::fs::{self, DirBuilder};
+use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use corelog_driver::config::{Config, ConfigError, Listen};
 use corelog_driver::keys::ClusterKey;
 use corelog_driver::{StartError, cluster_of};
+use corelog_protocol::{command, text_file};
 
 use crate::init::{
     CONFIG_FILE, KEY_FILE, absolute_list, listen_for, with_port, with_settings, write_public,
@@ -69,7 +70,7 @@ impl Plan {
     /// If a host is malformed or already known, the broker has never run, or the result would not be a valid
     /// configuration.
     pub fn new(request: &Request<'_>) -> Result<Self, StartError> {
-        let mut text = match fs::read_to_string(request.config) {
+        let mut text = match text_file::read(request.config) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             read => read.map_err(|error| StartError::Directory {
                 path: request.config.to_owned(),
@@ -253,8 +254,9 @@ fn check(text: &str, file: &Path) -> Result<(), ConfigError> {
     config.check_security().map_err(|ConfigError(why)| match config.has_key() {
         true => ConfigError(why),
         false => ConfigError(format!(
-            "Brokers on several hosts need a cluster key: run `corelogd init --config {file}` \
-             first, or set `insecure = true` in its [security]."
+            "Brokers on several hosts need a cluster key: run {command} \
+             first, or set `insecure = true` in its [security].",
+            command = command!("corelogd init --config {}", file)
         )),
     })
 }

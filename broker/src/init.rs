@@ -11,6 +11,7 @@ use corelog::{ExposeSecret, Login, Profile, SecretString, Tls};
 use corelog_driver::config::{Config, ConfigError};
 use corelog_driver::keys::{ClusterKey, RotationStep, random_bytes, replace_file};
 use corelog_driver::{StartError, random_u128};
+use corelog_protocol::text_file;
 
 /// File name of the cluster key.
 pub const KEY_FILE: &str = "cluster.key";
@@ -57,7 +58,7 @@ pub fn secure_existing(file: &Path, profile: &Path) -> Result<(), StartError> {
     // A missing file is acceptable, because a broker may have been running without one. A missing folder is more likely
     // a mistake.
     let is_new = !file.exists() && folder.join(".").exists();
-    let text = if is_new { String::new() } else { fs::read_to_string(file).map_err(failed)? };
+    let text = if is_new { String::new() } else { text_file::read(file).map_err(failed)? };
     let mut config = Config::parse(&text)?;
     if config.has_key() {
         let sentence = format!(
@@ -139,7 +140,7 @@ pub(crate) fn create_key(folder: &Path, profile: &Path, config: &Config) -> Resu
 
 pub(crate) fn load_profile(path: &Path) -> Result<Profile, StartError> {
     let failed = |error| StartError::Directory { path: path.to_owned(), action: "read", error };
-    let text = SecretString::from(fs::read_to_string(path).map_err(failed)?);
+    let text = SecretString::from(text_file::read(path).map_err(failed)?);
     // Parse the text directly, because `Profile::load` would rewrite a relative path in the profile.
     Profile::from_toml(text.expose_secret())
         .map_err(|error| ConfigError(format!("{} is not a valid {error}.", path.display())).into())

@@ -1,15 +1,13 @@
 //! Profiles: a cluster's addresses, the CAs that sign its brokers' certificates, and the client's credentials, in one
 //! TOML file. The crate's README describes the file. Errors from this module never quote a value from it.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, ErrorKind, Read, Write};
+use std::fs::OpenOptions;
+use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use corelog_protocol::secret::{ExposeSecret, SecretString};
+use corelog_protocol::text_file;
 use toml::{Table, Value};
-
-/// Maximum size in bytes of a profile or token file. A bundle of all public CAs takes up a quarter of this.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Everything that a client needs to use a secured cluster. `corelogd init` and `corelog user add` write profiles.
 ///
@@ -318,18 +316,8 @@ fn is_readable_by_all(_: &Path) -> bool {
     false
 }
 
-/// Reads a text file of bounded size.
-pub(crate) fn read_secret(path: &Path) -> io::Result<SecretString> {
-    let mut text = String::new();
-    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::new(ErrorKind::FileTooLarge, "the file is larger than 1 MiB"));
-    }
-    Ok(text.into())
-}
-
 fn read_file(path: &Path) -> Result<SecretString, ProfileError> {
-    read_secret(path).map_err(|error| ProfileError {
+    text_file::read(path).map(Into::into).map_err(|error| ProfileError {
         path: Some(path.to_owned()),
         problem: format!("cannot be read: {error}"),
     })
@@ -494,7 +482,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let [path, token] = ["shop.profile", "token"].map(|name| folder.path().join(name));
         let create = |file: &Path, mode| {
-            File::create(file).unwrap().set_permissions(PermissionsExt::from_mode(mode)).unwrap();
+            std::fs::File::create(file)
+                .unwrap()
+                .set_permissions(PermissionsExt::from_mode(mode))
+                .unwrap();
         };
         let with_token_file =
             Profile { login: Some(Login::TokenFile(token.clone())), ..Profile::default() };

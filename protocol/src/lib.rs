@@ -66,6 +66,8 @@ pub mod random;
 pub mod sasl;
 pub mod scram;
 pub mod secret;
+pub mod shell;
+pub mod text_file;
 pub mod time;
 
 pub use durability::Durability;

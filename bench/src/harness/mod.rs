@@ -30,6 +30,7 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use corelog_broker::config::Config;
 use corelog_broker::{Broker, StopSignal};
+use corelog_protocol::text_file;
 use corelog_rig::brokers;
 use corelog_rig::interrupt::Interrupted;
 use corelog_rig::run::Progress;
@@ -266,7 +267,7 @@ fn check_writable(folder: &Path) -> std::io::Result<()> {
 }
 
 fn serve(config: &Path) -> Result<()> {
-    let config = Config::load(&std::fs::read_to_string(config)?, brokers::io::variable())?;
+    let config = Config::load(&text_file::read(config)?, brokers::io::variable())?;
     let (broker, signal) = StopSignal::block().during(|| Broker::start(config));
     let broker = broker?;
     println!("the broker listens on {}.", broker.address());

@@ -11,6 +11,7 @@ use corelog_broker::IoBackend;
 use corelog_broker::config::Config;
 use corelog_protocol::batch::Compression;
 use corelog_protocol::checksum::crc32c;
+use corelog_protocol::text_file;
 use corelog_rig::brokers::network::Network;
 use corelog_rig::brokers::{Brokers, Program, Throttle, all_cores, io};
 use corelog_rig::drivers::Driver;
@@ -491,7 +492,7 @@ fn start_brokers(
                 "a layout is for one broker per host: set `broker.count` to 1"
             );
             let name = || path.display().to_string();
-            let layout = std::fs::read_to_string(path).with_context(name)?;
+            let layout = text_file::read(path).with_context(name)?;
             let config = Config::load_with_layout(&text, &layout, []).with_context(name)?;
             let cores = Cores::of_layout(&layout, &config, scenario.topics.pool.is_some())
                 .with_context(name)?;

@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Write};
 
-use corelog_admin::shell::is_deceptive;
+use corelog_protocol::shell::is_deceptive;
 
 use super::families::Family;
 

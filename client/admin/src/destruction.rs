@@ -115,8 +115,9 @@ impl fmt::Display for Preview {
         let sentences = self.refusal.iter().chain(losses).chain(&self.notes);
         // Clients choose the names, and must not be able to use a name to send control sequences to the operator's
         // terminal.
-        let lines: Vec<_> =
-            sentences.map(|text| text.replace(crate::shell::is_deceptive, "?")).collect();
+        let lines: Vec<_> = sentences
+            .map(|text| text.replace(corelog_protocol::shell::is_deceptive, "?"))
+            .collect();
         formatter.write_str(&lines.join("\n"))
     }
 }

@@ -6,6 +6,7 @@ use corelog::group::{
     self, GroupDescribeReply, GroupLoss, GroupMember, GroupPrune, GroupStandstill, GroupSummary,
     Reset, ResetTo, Subscription, kind_name,
 };
+use corelog_protocol::command;
 
 use crate::operation::non_empty;
 use crate::place::Place;
@@ -194,9 +195,8 @@ impl Operation for ShowLag {
         }
         if let Some(lag) = lags.iter().find(|lag| lag.skipped > 0) {
             session.warn(format!(
-                "the group has skipped retained records: stop its members, and go back to them with \
-                 `corelog group reset GROUP {} --skipped`",
-                lag.partition.topic
+                "the group has skipped retained records: stop its members, and go back to them with {}",
+                command!("corelog group reset GROUP {} --skipped", lag.partition.topic)
             ));
         }
         Ok(lags.into_iter().map(PartitionLag::of).collect())
@@ -353,7 +353,10 @@ impl Operation for RemoveMember {
             Err(error) if error.code() == Some(ErrorCode::UnknownMember) => {
                 Err(ErrorKind::NotFound.error(
                     format!("group {group} has no member {member}"),
-                    format!("list the members with `corelog group describe {group}`"),
+                    format!(
+                        "list the members with {command}",
+                        command = command!("corelog group describe {}", group)
+                    ),
                 ))
             }
             Err(error) => Err(error.into()),

@@ -23,7 +23,6 @@ pub mod produce;
 pub mod queue;
 pub mod quota;
 mod session;
-pub mod shell;
 pub mod topic;
 pub mod transaction;
 pub mod units;

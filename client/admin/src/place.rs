@@ -69,10 +69,18 @@ pub fn time_of(text: &str) -> Result<i64, String> {
         return Ok(wall_ms().saturating_sub(ms_ago).max(0));
     }
     if let Ok(ms) = text.parse::<i64>() {
-        return Ok(ms);
+        // Seconds, microseconds and dates such as 20270109 fall outside the years 1973 to 5138.
+        let unit = "a number means milliseconds since 1970, which have 13 digits: convert it, or write \
+            a date as 2026-01-31 or 2026-01-31T12:00:00Z";
+        return if ms == 0 || (10_i64.pow(11)..10_i64.pow(14)).contains(&ms) {
+            Ok(ms)
+        } else {
+            Err(unit.into())
+        };
     }
-    // Only a time with a UTC offset parses as a `Timestamp`.
-    let local = |_| TimeZone::system().to_timestamp(text.parse::<DateTime>()?);
+    // Only a time with a UTC offset parses as a `Timestamp`. A local time may occur twice or never, when the clocks change.
+    let local =
+        |_| TimeZone::system().to_ambiguous_timestamp(text.parse::<DateTime>()?).unambiguous();
     let time = text.parse::<Timestamp>().or_else(local).map_err(|error: jiff::Error| {
         format!(
             "{error}: use 2026-01-31T12:00:00+01:00, -10m for ten minutes ago, or ms since 1970"
@@ -106,5 +114,15 @@ mod tests {
         for text in ["", "offset:", "offset:-1", "time:", "time:noon", "-5", "start"] {
             assert!(text.parse::<Place>().is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn number_in_another_unit_is_refused() {
+        for text in ["1700000000", "20270109", "2027", "1700000000000000"] {
+            assert!(time_of(text).unwrap_err().contains("milliseconds"), "{text}");
+        }
+        assert_eq!(time_of("0"), Ok(0));
+        assert!(time_of("-10M").unwrap_err().contains("minutes"));
+        assert!(span("1month").is_ok());
     }
 }

@@ -5,6 +5,7 @@ use std::ops::Range;
 use clap::Args;
 use corelog::queue::{self, DeadLetters, QueueConfig, QueueStatus};
 use corelog::{CleanupPolicy, ErrorCode, Offset};
+use corelog_protocol::command;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -68,7 +69,10 @@ impl Name {
         }
         Err(ErrorKind::NotFound.error(
             format!("queue {queue} of topic {topic} has no {state} job at {}", missed.join(", ")),
-            format!("see the jobs with `corelog queue peek {topic} --queue {queue}`"),
+            format!(
+                "see the jobs with {command}",
+                command = command!("corelog queue peek {} --queue {}", topic, queue)
+            ),
         ))
     }
 }

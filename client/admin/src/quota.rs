@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use corelog::access::{
     AccessChangeReply, NameError, Pattern, Principal, Quota, QuotaEntity, QuotaKind,
 };
+use corelog_protocol::command;
 
 use crate::units::Bytes;
 use crate::{
@@ -212,7 +213,8 @@ impl Operation for SetQuotas {
             && !users.iter().any(|user| user.name == name)
         {
             session.warn(format!(
-                "user {name} does not exist yet: add it with `corelog user add {name}`"
+                "user {name} does not exist yet: add it with {command}",
+                command = command!("corelog user add {}", name)
             ));
         }
         Ok(changed(session, &quotas, &reply))

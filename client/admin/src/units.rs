@@ -108,6 +108,10 @@ pub fn span(text: &str) -> Result<Duration, String> {
     if text.bytes().filter(u8::is_ascii_digit).count() > 15 {
         return Err("the time has more than 15 digits".into());
     }
+    // humantime reads M as months, which is 43,830 times what someone who types 10M may mean.
+    if text.contains('M') {
+        return Err("write units in lower case: m for minutes, or months".into());
+    }
     humantime::parse_duration(text)
         .map_err(|error| format!("{error}: use a number with a unit, as in 500ms, 10s or 7d"))
 }

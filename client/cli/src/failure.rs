@@ -8,6 +8,8 @@ use corelog::access::{Denial, Operation, ResourceKind};
 use corelog::cluster::{FailedPrecondition, NoPlan};
 use corelog::{ConsumeError, Error, ErrorCode, Refusal};
 use corelog_admin::ErrorKind;
+use corelog_protocol::command;
+use corelog_protocol::shell::printable;
 
 use crate::access::denial_fix;
 
@@ -159,7 +161,7 @@ impl Failure {
             writeln!(stderr, "{object}")
         } else {
             let fix = self.fix.as_ref().map(|fix| format!("  fix: {fix}\n")).unwrap_or_default();
-            write!(stderr, "corelog: {}\n{fix}", self.what)
+            write!(stderr, "{}", printable(&format!("corelog: {}\n{fix}", self.what)))
         };
     }
 }
@@ -180,12 +182,17 @@ impl From<Error> for Failure {
         match error {
             Error::UnknownTopic(topic) => {
                 return Self::new(exit, format!("topic {topic} does not exist")).fix(format!(
-                    "create it with `corelog topic create {topic}`, or list the topics with `corelog topic list`"
+                    "create it with {command}, or list the topics with `corelog topic list`",
+                    command = command!("corelog topic create {}", topic)
                 ));
             }
             Error::UnknownPartition { topic, partition } => {
-                return Self::new(exit, format!("topic {topic} has no partition {partition}"))
-                    .fix(format!("see its partitions with `corelog topic describe {topic}`"));
+                return Self::new(exit, format!("topic {topic} has no partition {partition}")).fix(
+                    format!(
+                        "see its partitions with {command}",
+                        command = command!("corelog topic describe {}", topic)
+                    ),
+                );
             }
             Error::FailedPrecondition(reason) => failure.what = format!("not done: {reason}"),
             Error::NoPlan(reason) => failure.what = format!("not done: {reason}"),
@@ -312,7 +319,8 @@ pub fn of_topic(topic: &str) -> impl Fn(Error) -> Failure {
         if error.code() == Some(ErrorCode::TopicExists) {
             return Failure::new(Exit::Exists, format!("topic {topic} already exists")).fix(
                 format!(
-                    "change it with `corelog topic alter {topic}`, or create with --if-missing"
+                    "change it with {command}, or create with --if-missing",
+                    command = command!("corelog topic alter {}", topic)
                 ),
             );
         }
@@ -320,8 +328,10 @@ pub fn of_topic(topic: &str) -> impl Fn(Error) -> Failure {
         let names_topic = matches!(error, Error::UnknownTopic(_) | Error::UnknownPartition { .. });
         let mut failure = Failure::from(error);
         if failure.exit == Exit::Unknown {
-            failure =
-                failure.fix(format!("see the current state with `corelog topic describe {topic}`"));
+            failure = failure.fix(format!(
+                "see the current state with {command}",
+                command = command!("corelog topic describe {}", topic)
+            ));
         }
         if names_topic || failure.denial.is_some() {
             failure
@@ -359,7 +369,7 @@ impl From<ConsumeError> for Failure {
 pub fn warn(json: bool, message: &str) {
     let line = match json {
         true => serde_json::json!({ "warning": { "message": message } }).to_string(),
-        false => format!("corelog: warning: {message}"),
+        false => printable(&format!("corelog: warning: {message}")),
     };
     // Ignore write errors, because stderr may be closed.
     let _ = writeln!(io::stderr(), "{line}");

@@ -10,6 +10,7 @@ use corelog_admin::group::{
     RankedGroup, RemoveMember, ResetGroup, ShowLag, Standstill,
 };
 use corelog_admin::units::counted;
+use corelog_protocol::command;
 use serde_json::{Value, json};
 
 use crate::failure::{Exit, Failure, Result};
@@ -78,7 +79,8 @@ fn description_text(description: &GroupDescription) -> String {
     if kind == "share" {
         return lines([
             format!(
-                "group {group} is a share group: see its jobs with `corelog queue describe TOPIC --queue {group}`"
+                "group {group} is a share group: see its jobs with {command}",
+                command = command!("corelog queue describe TOPIC --queue {}", group)
             ),
             table_of("member client_id host rack topics", members),
         ]);
@@ -166,8 +168,9 @@ pub fn of_group(group: &str) -> impl Fn(Error) -> Failure {
         }
         Some(ErrorCode::GroupNotEmpty) => {
             Failure::new(Exit::Refused, format!("group {group} has members")).fix(format!(
-                "stop them first; `corelog group describe {group}` lists them, and \
-                 `corelog group remove-member` removes one that hangs"
+                "stop them first; {command} lists them, and \
+                 `corelog group remove-member` removes one that hangs",
+                command = command!("corelog group describe {}", group)
             ))
         }
         _ => Failure::from(error).about(format!("group {group}")),

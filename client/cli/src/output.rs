@@ -8,7 +8,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 
 use comfy_table::{CellAlignment, Table, presets};
-use corelog_admin::shell::is_deceptive;
+use corelog_protocol::shell::is_deceptive;
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -10,6 +10,7 @@ use corelog_admin::topic::{
     UndeleteTopic, UnprotectTopic,
 };
 use corelog_admin::units::{age, bytes, count, counted, millis, time};
+use corelog_protocol::command;
 use corelog_protocol::message::{KAFKA_FACTOR_CONFIG, PROTECTED_CONFIG};
 use corelog_protocol::pool::POOL_CONFIG;
 use serde_json::json;
@@ -90,8 +91,9 @@ fn deletion_text(TopicDeletion { deleted, grace_ms }: &TopicDeletion) -> String 
     match *grace_ms {
         0 => format!("deleted topic {deleted}; it cannot be undeleted"),
         ms => format!(
-            "deleted topic {deleted}; `corelog topic undelete {deleted}` brings it back within {}",
-            millis(ms)
+            "deleted topic {deleted}; {command} brings it back within {}",
+            millis(ms),
+            command = command!("corelog topic undelete {}", deleted)
         ),
     }
 }

@@ -4,10 +4,10 @@
 use std::io::{self, ErrorKind};
 
 use corelog_protocol::secret::Secret;
+use corelog_protocol::text_file;
 
+use crate::Login;
 use crate::engine::{Credentials, TokenSource};
-use crate::profile::read_secret;
-use crate::{ExposeSecret, Login};
 
 /// Fails if a token would be sent without TLS. SCRAM does not need TLS, because it does not reveal the password.
 pub(super) fn of_login(login: Login, has_tls: bool) -> io::Result<Credentials> {
@@ -22,8 +22,8 @@ pub(super) fn of_login(login: Login, has_tls: bool) -> io::Result<Credentials> {
             return Err(io::Error::new(ErrorKind::InvalidData, problem));
         }
         Login::Token(token) => TokenSource::new(move || Ok(token.clone())),
-        Login::TokenFile(path) => TokenSource::new(move || match read_secret(&path) {
-            Ok(text) => Ok(text.expose_secret().trim().into()),
+        Login::TokenFile(path) => TokenSource::new(move || match text_file::read(&path) {
+            Ok(text) => Ok(text.trim().into()),
             Err(error) => Err(format!("cannot read the token file {}: {error}", path.display())),
         }),
     };

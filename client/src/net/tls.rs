@@ -7,6 +7,7 @@
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use corelog_protocol::text_file::pem_blocks;
 use rustls::client::Resumption;
 use rustls::crypto::aws_lc_rs::{self, cipher_suite};
 use rustls::pki_types::pem::PemObject;
@@ -54,7 +55,8 @@ impl Connector {
             None => builder.with_no_client_auth(),
             Some(own) => {
                 // Discard the parser's error, because it may quote a line of the key.
-                let key = PrivateKeyDer::from_pem_slice(own.key_pem.expose_secret().as_bytes())
+                let key = pem_blocks(own.key_pem.expose_secret(), "PRIVATE KEY").concat();
+                let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
                     .map_err(|_| invalid("`key` is not a private key in PEM format"))?;
                 builder
                     .with_client_auth_cert(certificates("certificate", &own.certificate_pem)?, key)
@@ -129,7 +131,10 @@ impl Cipher {
 }
 
 fn certificates(key: &str, pem: &str) -> io::Result<Vec<CertificateDer<'static>>> {
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let parsed: Result<Vec<_>, _> = pem_blocks(pem, "CERTIFICATE")
+        .iter()
+        .map(|block| CertificateDer::from_pem_slice(block.as_bytes()))
+        .collect();
     let found = parsed.ok().filter(|found| !found.is_empty());
     found.ok_or_else(|| invalid(&format!("`{key}` is not a list of certificates in PEM format")))
 }

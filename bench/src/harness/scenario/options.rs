@@ -137,7 +137,9 @@ impl LoadOptions {
             load_payload(&mut scenario, |file| Ok(std::fs::read(file)?))?;
         }
         if self.payload.is_some() && self.size.is_none() {
-            let lines = str::from_utf8(&scenario.payload).map_or(1, |text| text.lines().count());
+            // Text in any single-byte encoding has lines, and a zero byte marks a binary file.
+            let lines = scenario.payload.split_inclusive(|byte| *byte == b'\n').count();
+            let lines = if scenario.payload.contains(&0) { 1 } else { lines };
             scenario.records.bytes = (scenario.payload.len() / lines).max(HEAD_BYTES);
         }
         ensure!(

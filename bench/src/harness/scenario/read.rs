@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use corelog_protocol::random::Random;
+use corelog_protocol::text_file;
 use corelog_rig::scenario::{Payload, Scenario};
 use corelog_rig::schedule::{Plan, parse_trace};
 
@@ -22,7 +23,7 @@ pub fn read_with_pace(name: &str, has_pace: bool) -> Result<Scenario> {
         return Ok(scenario);
     }
     let path = Path::new(name);
-    let text = std::fs::read_to_string(path).with_context(|| {
+    let text = text_file::read(path).with_context(|| {
         format!("{name} is neither a shipped scenario (see `corelog-bench scenarios`) nor a readable file")
     })?;
     let folder = path.parent().unwrap_or(Path::new("."));
@@ -43,7 +44,7 @@ pub fn parse(text: &str, open: impl Fn(&str) -> Result<Vec<u8>>) -> Result<Scena
 /// Loads a scenario's trace and payload.
 pub fn load_files(scenario: &mut Scenario, open: impl Fn(&str) -> Result<Vec<u8>>) -> Result<()> {
     if let Plan::Trace { file } = &scenario.schedule {
-        let trace = open(file).and_then(|bytes| parse_trace(str::from_utf8(&bytes)?));
+        let trace = open(file).and_then(|bytes| parse_trace(&text_file::decode(&bytes)?));
         scenario.trace = trace.with_context(|| format!("`schedule.file` {file}"))?;
     }
     load_payload(scenario, open)

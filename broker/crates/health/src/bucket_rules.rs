@@ -3,6 +3,7 @@
 use bytesize::ByteSize;
 use corelog_base::io::time::Nanos;
 use corelog_controller::bucket::{BucketCondition, BucketRecord, BucketRole};
+use corelog_protocol::command;
 use corelog_protocol::ids::LaneId;
 use corelog_protocol::message::BucketActivity;
 
@@ -92,7 +93,7 @@ fn check_configured_bucket(cx: &mut Evaluation<'_>) {
     let (summary, advice) = match &record.role {
         BucketRole::ReadOnly { reason } if record.generation == 0 => (
             format!("the bucket {url} from `bucket.url` is not attached, so there is no backup: {reason}"),
-            format!("fix the cause, and then wait a minute or run `corelog bucket attach {url}`"),
+            format!("fix the cause, and then wait a minute or run {command}", command = command!("corelog bucket attach {}", url)),
         ),
         BucketRole::Owner if *record.url != **url => (
             format!("`bucket.url` is {url}, but the cluster uses {}", record.url),
@@ -110,7 +111,8 @@ fn check_condition(cx: &mut Evaluation<'_>, record: &BucketRecord) {
         (BucketCondition::Damaged { finding, .. }, _) if record.is_emptied() => {
             let advice = format!(
                 "check the mount or the endpoint, and put the objects back; if they are lost, and no other \
-                 cluster uses the bucket, run `corelog bucket attach {url} --take-over`, which discards no records"
+                 cluster uses the bucket, run {command}, which discards no records",
+                command = command!("corelog bucket attach {} --take-over", url)
             );
             (finding, advice)
         }
@@ -150,8 +152,9 @@ fn check_record(cx: &mut Evaluation<'_>, record: &BucketRecord, activity: &Bucke
         let summary =
             format!("the cluster only reads {url}, and takes no restore points: {reason}");
         let advice = format!(
-            "if this cluster replaces the bucket's owner, run `corelog bucket attach {url} --take-over`; if it is \
-             a temporary copy, stop it when you are done; to keep it without the bucket, run `corelog bucket detach`"
+            "if this cluster replaces the bucket's owner, run {command}; if it is \
+             a temporary copy, stop it when you are done; to keep it without the bucket, run `corelog bucket detach`",
+            command = command!("corelog bucket attach {} --take-over", url)
         );
         cx.add(Condition::BucketReadOnly, "", summary, &advice);
     }
@@ -167,8 +170,9 @@ fn check_detached(cx: &mut Evaluation<'_>, record: &BucketRecord, activity: &Buc
         let summary =
             format!("the bucket {url} is detached, so the cluster takes no restore points");
         let advice = format!(
-            "run `corelog bucket attach {url}`; if the cluster should have no bucket, this clears once `bucket.url` is \
-             empty, its records in the bucket have expired, and its last restore point is older than `--keep-points`"
+            "run {command}; if the cluster should have no bucket, this clears once `bucket.url` is \
+             empty, its records in the bucket have expired, and its last restore point is older than `--keep-points`",
+            command = command!("corelog bucket attach {}", url)
         );
         cx.add(Condition::BucketReadOnly, "", summary, &advice);
     }

@@ -12,6 +12,7 @@ use corelog_base::limits::LOAD_NOISE;
 use corelog_controller::moves::addable_lanes;
 use corelog_controller::topic::is_internal_name;
 use corelog_controller::{LaneRecord, State};
+use corelog_protocol::command;
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId};
 use corelog_protocol::message::{TOPIC_LOADS_MAX, TopicLoad};
 use corelog_replica::{Rates, Traffic};
@@ -230,6 +231,8 @@ fn move_to_idle_core(
     let target = best.or(new)?;
     let (name, number) = (&topic.name, topic.index_of(partition)?);
     Some(format!(
-        "separate them with `corelog topic move {name} --partition {number} --to-lane {target}`"
+        "separate them with {command}",
+        command =
+            command!("corelog topic move {} --partition {} --to-lane {}", name, number, target)
     ))
 }

@@ -11,6 +11,7 @@ use corelog_base::codec::fields;
 use corelog_controller::topic::AUDIT_TOPIC;
 use corelog_controller::{LaneRecord, State, Topic};
 use corelog_protocol::access::{DiskQuotaUse, Pattern, WILDCARD};
+use corelog_protocol::command;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::is_state_topic;
 
@@ -141,7 +142,8 @@ fn add_finding(cx: &mut Evaluation<'_>, pattern: &Pattern, bytes: u64, limit: u6
     );
     let advice = format!(
         "keep less with `corelog topic alter --retention` or `corelog topic trim`, or allow more with \
-         `corelog quota set --topic '{pattern}' --disk SIZE`"
+         {command}",
+        command = command!("corelog quota set --topic {} --disk SIZE", pattern)
     );
     cx.add(condition, pattern, summary, &advice);
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use corelog_base::io::connection::CertificateNames;
+use corelog_protocol::text_file::pem_blocks;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_cert::Certificate;
@@ -104,9 +105,25 @@ pub(crate) fn pem_sections<T: PemObject>(
     content: &[u8],
     kind: &str,
 ) -> Result<Vec<T>, KeyError> {
+    let label = match kind {
+        "certificate" => "CERTIFICATE",
+        "revocation list" => "CRL",
+        _ => "PRIVATE KEY",
+    };
+    let blocks = pem_blocks(&String::from_utf8_lossy(content), label);
     // Discard the parser's error, because it quotes the file, which may hold a key.
-    match T::pem_slice_iter(content).collect::<Result<Vec<T>, _>>() {
+    match blocks
+        .iter()
+        .map(|block| T::from_pem_slice(block.as_bytes()))
+        .collect::<Result<Vec<T>, _>>()
+    {
         Ok(sections) if !sections.is_empty() => Ok(sections),
+        Err(_) if blocks.len() > 1 => Err(KeyError::content(
+            path,
+            format!(
+                "holds a {kind} that is incomplete or has an unknown PEM label: convert or remove it"
+            ),
+        )),
         _ => Err(KeyError::content(
             path,
             format!("holds no complete {kind} in PEM format: check the path, or convert the file"),
@@ -117,4 +134,28 @@ pub(crate) fn pem_sections<T: PemObject>(
 fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
     let first = items.next()?;
     items.next().is_none().then_some(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_block_of_a_bundle_is_used_or_the_file_is_refused() {
+        let block = |label: &str| format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----");
+        let count = |text: String| {
+            let sections = pem_sections::<CertificateDer<'_>>(
+                Path::new("ca.pem"),
+                text.as_bytes(),
+                "certificate",
+            );
+            sections.map(|sections| sections.len()).ok()
+        };
+        let one = block("CERTIFICATE");
+        for joint in ["\n", "", "\u{feff}", "\n\u{feff}", "\r\n  ", &block("PRIVATE KEY")] {
+            assert_eq!(count(format!("{joint}{one}{joint}{one}")), Some(2), "{joint:?}");
+        }
+        assert_eq!(count(format!("{one}\n{}", block("TRUSTED CERTIFICATE"))), None);
+        assert_eq!(count(format!("-----BEGIN CERTIFICATE-----\nAAAA\n{one}")), None);
+    }
 }

@@ -1,27 +1,26 @@
 //! Reads and writes the small files that hold keys and certificates.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use corelog_protocol::secret::SecretSlice;
+use corelog_protocol::text_file;
 
 use crate::{KeyError, hex, random_bytes};
 
-/// Maximum file size. Only revocation lists get large.
-const FILE_BYTES_MAX: u64 = 16 << 20;
-
-/// Reads a whole file. Its content may be secret.
+/// Reads a whole text file. Its content may be secret.
 pub(crate) fn read(path: &Path) -> Result<SecretSlice<u8>, KeyError> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|error| KeyError::file(path, "read", error))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(KeyError::content(path, "is larger than 16 MiB: check the path"));
+    match text_file::read(path) {
+        Ok(text) => Ok(text.into_bytes().into()),
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::FileTooLarge) =>
+        {
+            Err(KeyError::content(path, format!("cannot be used, because {error}")))
+        }
+        Err(error) => Err(KeyError::file(path, "read", error)),
     }
-    Ok(bytes.into())
 }
 
 /// Writes a file durably and atomically: a reader sees either the old or the new content, never a partial file.

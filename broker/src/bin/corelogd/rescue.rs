@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use corelog_broker::{ExportedRecord, NewBroker, Recovery, StartError, Survey, Survivors};
+use corelog_protocol::command;
 use serde_json::{Map, Value, json};
 
 use crate::restore::{jump_report, mending_report};
@@ -83,7 +84,8 @@ pub fn recover(arguments: &RecoverArguments) -> Result<i32, StartError> {
     if let Some(url) = recovery.bucket_url() {
         steps += &format!(
             "\n4. The cluster only reads its bucket. Unless another cluster should own the bucket, run\n   \
-             `corelog bucket attach {url} --take-over`."
+             {command}.",
+            command = command!("corelog bucket attach {} --take-over", url)
         );
     }
     let jumps = recovery.jumps();

@@ -1,8 +1,7 @@
 //! Builds the shell-quoted `corelog` command that is equivalent to an HTTP request.
 
+use corelog_protocol::shell::quoted;
 use serde_json::Value;
-
-use crate::shell::quoted;
 
 /// Returns the arguments for a request's fields, followed by `last_options`, which are already quoted.
 ///

@@ -5,11 +5,11 @@ mod openapi;
 
 use std::net::SocketAddr;
 
+use corelog_protocol::shell::quoted;
 pub use openapi::{OpenApi, Signature};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::shell::quoted;
 use crate::{
     Change, Consent, DryRun, Error, ErrorKind, Operation, Preview, Result, Session, results,
 };

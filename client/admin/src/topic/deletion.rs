@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use corelog::access::{self, Permission, Quota, QuotaEntity, QuotaKind, ResourceKind};
 use corelog::{Admin, DeletedTopicSummary, ErrorCode, Position, TopicId, TopicInfo};
+use corelog_protocol::command;
 
 use super::Topic;
 use super::removal::count_records;
@@ -68,7 +69,10 @@ impl DeleteTopic {
         if Topic::from(info).protected {
             return Err(ErrorKind::Refused.error(
                 format!("topic {topic} is protected against deletion"),
-                format!("remove the protection with `corelog topic unprotect {topic}`"),
+                format!(
+                    "remove the protection with {command}",
+                    command = command!("corelog topic unprotect {}", topic)
+                ),
             ));
         }
 
@@ -179,13 +183,13 @@ impl UndeleteTopic {
     }
 
     fn name_taken(&self) -> Error {
-        let id = self.id.map(|id| format!(" --id {id}")).unwrap_or_default();
+        let undelete = match self.id {
+            Some(id) => command!("corelog topic undelete {} --id {} --as NEW", self.topic, id),
+            None => command!("corelog topic undelete {} --as NEW", self.topic),
+        };
         ErrorKind::Refused.error(
             format!("a live topic is named {}, and an undelete never replaces one", self.name()),
-            format!(
-                "choose another name with `corelog topic undelete {}{id} --as NEW`",
-                self.topic
-            ),
+            format!("choose another name with {undelete}"),
         )
     }
 
@@ -205,8 +209,14 @@ impl UndeleteTopic {
             let used = uses.iter().find(|used| used.topics == topics).map_or(0, |used| used.bytes);
             if bytes > 0 && used + bytes >= limit {
                 return Err(ErrorKind::Refused.error(
-                    format!("the topic has {}, which would fill the disk quota of {topics}", units::bytes(bytes)),
-                    format!("raise it with `corelog quota set --topic '{topics}' --disk SIZE`, or choose another name with --as"),
+                    format!(
+                        "the topic has {}, which would fill the disk quota of {topics}",
+                        units::bytes(bytes)
+                    ),
+                    format!(
+                        "raise it with {command}, or choose another name with --as",
+                        command = command!("corelog quota set --topic {} --disk SIZE", topics)
+                    ),
                 ));
             }
         }

@@ -6,6 +6,7 @@ use std::thread;
 
 use corelog::moves::PartitionMove;
 use corelog::{Admin, CleanupPolicy, LaneId, TopicInfo};
+use corelog_protocol::command;
 
 use crate::{ErrorKind, Result};
 
@@ -54,8 +55,8 @@ pub fn check_dead_letters(admin: &Admin, moves: &[PartitionMove]) -> Result<()> 
                      of its lanes, and the move would separate them"
                 ),
                 format!(
-                    "move both topics in one command, or let the brokers add partitions with `corelog topic alter \
-                     {dead_letter_topic} --config {GROWS_CONFIG}=true`"
+                    "move both topics in one command, or let the brokers add partitions with {}",
+                    command!("corelog topic alter {} --config {}=true", dead_letter_topic, GROWS_CONFIG)
                 ),
             ));
         }

@@ -9,6 +9,7 @@ use clap::{Args, ValueEnum};
 use corelog::cluster::ClusterStatusReply;
 use corelog::{Admin, ExposeSecret, Login, Profile, SecretString, ShardId, Tls};
 use corelog_protocol::preamble::Preamble;
+use corelog_protocol::text_file;
 use rustls::CertificateError::{NotValidForName, NotValidForNameContext};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -195,9 +196,11 @@ fn kafka_trust(context: &Context, tls: Option<&Tls>, options: &FileOptions) -> R
 
 /// Reads a CA file. A private key is refused, because the content goes into a client's file.
 fn read_authority(path: &Path) -> Result<String> {
-    let problem = match std::fs::read_to_string(path) {
+    let problem = match text_file::read(path) {
         Ok(pem) if pem.contains("PRIVATE KEY") => "has a private key".to_owned(),
-        Ok(pem) if pem.contains("-----BEGIN CERTIFICATE-----") => return Ok(pem),
+        Ok(pem) if pem.contains("-----BEGIN CERTIFICATE-----") => {
+            return Ok(text_file::pem_blocks(&pem, "CERTIFICATE").concat());
+        }
         Ok(_) => "has no certificate".to_owned(),
         Err(error) => format!("cannot be read: {error}"),
     };

@@ -11,8 +11,8 @@ use corelog::access::{
 };
 use corelog::queue::QueueConfig;
 use corelog::transaction::TRANSACTIONS_TOPIC;
-use corelog_admin::shell::quoted;
 use corelog_protocol::message::GROUPS_TOPIC;
+use corelog_protocol::shell::quoted;
 
 use crate::audit::AUDIT_TOPIC;
 use crate::failure::Result;

@@ -10,6 +10,7 @@ use corelog::access::{
     ResourceKind, Rule,
 };
 use corelog_admin::access::{ListRules, ListedRule};
+use corelog_protocol::command;
 use serde_json::{Value, json};
 
 use super::report_brokers_behind;
@@ -148,8 +149,10 @@ pub fn warn_of_missing_users<'a>(
     let mut missing: Vec<_> = principals.into_iter().filter_map(Principal::user_name).collect();
     missing.dedup();
     for name in missing.into_iter().filter(|name| !users.iter().any(|user| user.name == *name)) {
-        output
-            .warn(format!("user {name} does not exist yet: add it with `corelog user add {name}`"));
+        output.warn(format!(
+            "user {name} does not exist yet: add it with {command}",
+            command = command!("corelog user add {}", name)
+        ));
     }
 }
 

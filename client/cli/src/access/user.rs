@@ -10,6 +10,7 @@ use corelog::access::{AccessChangeReply, Principal};
 use corelog::{Error, ErrorCode, ExposeSecret, SecretString};
 use corelog_admin::access::{ListUsers, User};
 use corelog_admin::units::{duration, span};
+use corelog_protocol::command;
 use serde_json::json;
 
 use super::client_file::{ClientFile, FileOptions};
@@ -69,7 +70,8 @@ pub fn run(context: &Context, output: &mut Output, command: UserCommand) -> Resu
             })?;
             output.progress().say(match entries.is_empty() {
                 true => format!(
-                    "added user {name}, without rights: give it some with `corelog grant {name}`"
+                    "added user {name}, without rights: give it some with {command}",
+                    command = command!("corelog grant {}", name)
                 ),
                 false => format!("added user {name}"),
             });
@@ -114,7 +116,8 @@ fn set_password(
     output.make_private();
 
     let get_another = format!(
-        "if `corelog user list` shows the user, get a password with `corelog user rotate {name}`"
+        "if `corelog user list` shows the user, get a password with {command}",
+        command = command!("corelog user rotate {}", name)
     );
     let reply = change(&admin, password.expose_secret()).map_err(|error| {
         let failure = failure(name, error);
@@ -148,8 +151,10 @@ fn failure(name: &str, error: Error) -> Failure {
     match error.code() {
         Some(ErrorCode::UserExists) => {
             Failure::new(Exit::Exists, format!("user {name} already exists")).fix(format!(
-                "add rights with `corelog grant {name}`, or get a file with a new password: \
-                 `corelog user rotate {name}` revokes the old one, unless you add --keep"
+                "add rights with {command}, or get a file with a new password: \
+                 {command2} revokes the old one, unless you add --keep",
+                command = command!("corelog grant {}", name),
+                command2 = command!("corelog user rotate {}", name)
             ))
         }
         Some(ErrorCode::UnknownUser) => {

@@ -6,6 +6,7 @@ use corelog::queue::headers::{ORIGIN, TOPIC_ID};
 use corelog::{ConsumedRecord, TopicId};
 use corelog_admin::Session;
 use corelog_admin::topic::takes_dead_letters;
+use corelog_protocol::command;
 
 use crate::failure::{Exit, Failure, Result};
 
@@ -47,7 +48,8 @@ pub fn require_no_copies(
 pub fn copies_in(topic: &str) -> Failure {
     let problem = format!("topic {topic} would keep copies of the erased records, as dead letters");
     Failure::new(Exit::Refused, problem).fix(format!(
-        "save what you still need from it, and erase it first, with `corelog topic delete {topic} --erase`"
+        "save what you still need from it, and erase it first, with {command}",
+        command = command!("corelog topic delete {} --erase", topic)
     ))
 }
 

@@ -9,6 +9,7 @@ use corelog::group::{
 };
 use corelog::{Admin, Client, ConsumeError, Error, Position};
 use corelog_admin::transaction::{HeldBack, held_back_warning};
+use corelog_protocol::command;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::POLL_INTERVAL;
@@ -48,8 +49,9 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &st
             && consumer.assignment().is_empty()
         {
             let text = format!(
-                "group {group} has assigned no partition to this member yet; see `corelog group describe {group}`, and \
-                 `corelog group remove-member` for a member that hangs"
+                "group {group} has assigned no partition to this member yet; see {command}, and \
+                 `corelog group remove-member` for a member that hangs",
+                command = command!("corelog group describe {}", group)
             );
             output.warn(text);
         }
@@ -120,8 +122,10 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &st
         }
     }
     consumer.close_within(context.close_timeout()).wait().map_err(|error| {
-        failure(error)
-            .fix(format!("the last records may be printed again; see `corelog group lag {group}`"))
+        failure(error).fix(format!(
+            "the last records may be printed again; see {command}",
+            command = command!("corelog group lag {}", group)
+        ))
     })
 }
 

@@ -1,9 +1,10 @@
 //! Reads lines from stdin or a file, and splits them into key and value.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 
 use corelog_admin::units::Text;
+use corelog_protocol::text_file::BYTE_ORDER_MARK;
 
 use crate::arguments::{Format, Produce};
 use crate::failure::{Exit, Failure, Result};
@@ -17,9 +18,11 @@ const JSON_LINE_BYTES_MAX: u64 = 6 * LINE_BYTES_MAX;
 /// Lines of stdin or of a file.
 pub struct Input {
     name: String,
-    reader: Box<dyn BufRead + Send>,
+    reader: BufReader<Box<dyn Read + Send>>,
     /// The line terminator. If empty, the whole input is one line.
     delimiter: Vec<u8>,
+    /// Whether the lines are those of a text file, in which a byte order mark and a carriage return are not contents.
+    is_text: bool,
     line_bytes_max: u64,
     pub bytes: Option<u64>,
     pub bytes_read: u64,
@@ -37,39 +40,28 @@ impl Input {
         };
         let line_bytes_max =
             if command.format == Format::Json { JSON_LINE_BYTES_MAX } else { LINE_BYTES_MAX };
-        let Some(path) = &command.file else {
-            let is_interactive = io::stdin().is_terminal();
-            if is_interactive && io::stderr().is_terminal() {
-                eprintln!("Enter one record per line, then press Ctrl-D.");
-            }
-            let reader = Box::new(BufReader::with_capacity(64 << 10, io::stdin()));
-            return Ok(Self {
-                name: "stdin".into(),
-                reader,
-                delimiter,
-                line_bytes_max,
-                bytes: None,
-                bytes_read: 0,
-                is_interactive,
-            });
-        };
-        let name = path.display().to_string();
-        let file = File::open(path)
+        let is_interactive = command.file.is_none() && io::stdin().is_terminal();
+        if is_interactive && io::stderr().is_terminal() {
+            eprintln!("Enter one record per line, then press Ctrl-D.");
+        }
+        let name = command.file.as_ref().map_or("stdin".into(), |path| path.display().to_string());
+        let file = command.file.as_ref().map(File::open).transpose();
+        let file = file
             .map_err(|error| Failure::new(Exit::Input, format!("cannot read {name}: {error}")))?;
-        let bytes = file
-            .metadata()
-            .ok()
-            .filter(|metadata| metadata.is_file())
-            .map(|metadata| metadata.len());
-        let reader = Box::new(BufReader::with_capacity(64 << 10, file));
+        let metadata = file.as_ref().and_then(|file| file.metadata().ok());
+        let source: Box<dyn Read + Send> = match file {
+            Some(file) => Box::new(file),
+            None => Box::new(io::stdin()),
+        };
         Ok(Self {
             name,
-            reader,
+            reader: BufReader::with_capacity(64 << 10, source),
             delimiter,
+            is_text: command.delimiter.is_none() && command.format != Format::Raw,
             line_bytes_max,
-            bytes,
+            bytes: metadata.filter(Metadata::is_file).map(|metadata| metadata.len()),
             bytes_read: 0,
-            is_interactive: false,
+            is_interactive,
         })
     }
 
@@ -87,6 +79,17 @@ impl Input {
             let mib = self.line_bytes_max >> 20;
             let what = format!("line {number} of {} is longer than {mib} MiB", self.name);
             return Err(Failure::new(Exit::Input, what).fix("a record can have at most 16 MiB"));
+        }
+        if self.is_text {
+            if number == 1 && matches!(line[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+                return Err(Failure::new(Exit::Input, format!("{} is UTF-16 text", self.name))
+                    .fix(r"save it as UTF-8, or send its bytes unchanged with --delimiter '\n' or --format raw"));
+            }
+            line.pop_if(|last| *last == b'\r');
+            // `cat` of several files leaves their marks on later lines.
+            if line.starts_with(BYTE_ORDER_MARK.as_bytes()) {
+                line.drain(..BYTE_ORDER_MARK.len());
+            }
         }
         // An empty file is one empty record.
         Ok(read > 0 || self.delimiter.is_empty() && number == 1)

@@ -13,6 +13,7 @@ use corelog::{Admin, Error, ErrorCode, FetchedBatch, FetchedRecord, Position, To
 use corelog_admin::queue::{Canceled, Name, QueueDescription, QueueSettings};
 use corelog_admin::units::millis;
 use corelog_protocol::batch::Delays;
+use corelog_protocol::command;
 use serde_json::{Value, json};
 
 use crate::consume::format::{header_object, insert, object};
@@ -105,7 +106,8 @@ fn create(
     let settings = admin.create_queue(config, start).map_err(|error| match is_topic_new {
         // Leave the new topic in place, because a producer may already be using it.
         true => failure(error).fix(format!(
-            "topic {topic} was created and stays: repeat the command, or use `corelog topic delete {topic}`"
+            "topic {topic} was created and stays: repeat the command, or use {command}",
+            command = command!("corelog topic delete {}", topic)
         )),
         false => failure(error),
     })?;
@@ -324,14 +326,21 @@ pub fn of_queue(Name { topic, queue }: &Name) -> impl Fn(Error) -> Failure {
         let failure = Failure::from(error.clone()).about(format!("queue {queue} of topic {topic}"));
         match &error {
             Error::Refused(refusal) if refusal.code == ErrorCode::UnknownQueue => {
-                Failure::new(Exit::NotFound, format!("topic {topic} has no queue {queue}"))
-                    .fix(format!("create it with `corelog queue create {topic} --queue {queue}`"))
+                Failure::new(Exit::NotFound, format!("topic {topic} has no queue {queue}")).fix(
+                    format!(
+                        "create it with {command}",
+                        command = command!("corelog queue create {} --queue {}", topic, queue)
+                    ),
+                )
             }
             Error::UnknownTopic(_) => failure.fix(format!(
-                "create it with `corelog queue create {topic}`, or list the topics with `corelog topic list`"
+                "create it with {command}, or list the topics with `corelog topic list`",
+                command = command!("corelog queue create {}", topic)
             )),
-            Error::LeaseEnded { .. } => Failure::new(Exit::Refused, error)
-                .fix(format!("see the job's state with `corelog queue peek {topic} --queue {queue}`")),
+            Error::LeaseEnded { .. } => Failure::new(Exit::Refused, error).fix(format!(
+                "see the job's state with {command}",
+                command = command!("corelog queue peek {} --queue {}", topic, queue)
+            )),
             _ => failure,
         }
     }

@@ -59,7 +59,7 @@ impl Terminal {
             let text: String = line
                 .text
                 .chars()
-                .filter(|letter| !corelog_admin::shell::is_deceptive(*letter))
+                .filter(|letter| !corelog_protocol::shell::is_deceptive(*letter))
                 .take(width.into())
                 .collect();
             let styled = match line.style {

@@ -22,6 +22,7 @@ use corelog::{
 use corelog_admin::Session;
 use corelog_admin::topic::Topic;
 use corelog_admin::units::counted;
+use corelog_protocol::command;
 use corelog_protocol::message::PROTECTED_CONFIG;
 use records::{PartitionCopy, Transfer};
 use serde::Serialize;
@@ -141,8 +142,7 @@ pub fn run(Runner { context, output }: Runner<'_>, command: &CopyTopic) -> Resul
     for SkippedOffset { group, partition, kept, skipped } in &skipped {
         output.warn(format!(
             "group {group} keeps its offset {kept} in partition {partition}; to give it the source's: \
-             `corelog group reset {group} {name} --partition {partition} --to offset:{skipped}`"
-        ));
+             {command}", command = command!("corelog group reset {} {} --partition {} --to offset:{}", group, name, partition, skipped)));
         readers.groups.remove(group);
     }
 

@@ -87,7 +87,7 @@ fn delimiters_null_repeated_headers_and_carriage_returns_are_kept() {
     let Some(host) = host_with(&["t"]) else { return };
     let ok = |line: &str, input| host.ok(&line.split(' ').collect::<Vec<_>>(), input);
     ok("produce t --key-separator : --null-value NULL --delimiter ;;", "a:1\n;2;;b:NULL;;NULL:");
-    ok("produce t --key k --header a=1 --header b=2 --header a=", "v\r\n");
+    ok(r"produce t --key k --header a=1 --header b=2 --header a= --delimiter \n", "v\r\n");
     let printed = ok(r"consume t --with key,headers --null-value ~ --delimiter \0", "");
     assert_eq!(printed, "a\t\t1\n;2\0b\t\t~\0~\t\t\0k\ta=1,b=2,a=\tv\r\0");
 }

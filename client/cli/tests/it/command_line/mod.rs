@@ -5,6 +5,7 @@ mod lossless;
 mod networks;
 mod queues;
 mod resets;
+mod typed_input;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;

@@ -2,6 +2,21 @@
 
 use std::fmt::Write;
 
+/// Formats a command for an operator to paste, in backticks. Each argument becomes one quoted word.
+///
+/// The template cannot capture variables, so no name gets into the command unquoted.
+#[macro_export]
+macro_rules! command {
+    ($template:literal $(, $word:expr)* $(,)?) => {
+        format!(concat!("`", $template, "`") $(, $crate::shell::quoted(&$word.to_string()))*)
+    };
+}
+
+/// Replaces the characters of a message that [`is_deceptive`] rejects, apart from line breaks.
+pub fn printable(message: &str) -> String {
+    message.replace(|letter| letter != '\n' && is_deceptive(letter), "?")
+}
+
 /// Whether a character can control a terminal, reverse the text after it, or make two names look the same.
 pub fn is_deceptive(letter: char) -> bool {
     let changes_direction =
