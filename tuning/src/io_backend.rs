@@ -43,14 +43,14 @@ impl fmt::Display for IoBackend {
 /// Creates a ring, and makes each of io_uring's three system calls.
 ///
 /// # Errors
-/// If the kernel or a seccomp filter refuses a call, the kernel lacks the operations of Linux 5.15, or locked memory is used up.
+/// If the kernel or a seccomp filter refuses a call, the kernel lacks the operations of Linux 6.1, or locked memory is used up.
 pub fn try_io_uring() -> io::Result<()> {
     let ring = IoUring::new(2)?;
     let mut operations = Probe::new();
     ring.submitter().register_probe(&mut operations)?;
-    // `linkat` was added in Linux 5.15, and only serves as a feature marker. A version check would miss backports.
-    if !operations.is_supported(opcode::LinkAt::CODE) {
-        return Err(io::Error::other("the kernel lacks the operations of Linux 5.15"));
+    // Linux 6.1 is the oldest tested kernel. It added `SendMsgZc`, which only serves as a feature marker. A version check would miss backports.
+    if !operations.is_supported(opcode::SendMsgZc::CODE) {
+        return Err(io::Error::other("the kernel lacks the operations of Linux 6.1"));
     }
     ring.submit()?;
 

@@ -116,8 +116,7 @@ pub fn inspect(wanted: &Wanted) -> Report {
         wanted.directories.iter().map(|path| DirectoryFacts::gather(path)).collect();
     let (sizing, mut findings) = Sizing::new(wanted, &host.cores, &Cgroup::of_this_process());
 
-    // glommio gives each executor three rings, and each of them registers the I/O memory.
-    let registered = wanted.io_bytes.saturating_mul(3).saturating_mul(sizing.cores.len() as u64);
+    let registered = wanted.io_bytes.saturating_mul(sizing.cores.len() as u64);
     if wanted.uses_io_uring && host.memlock_bytes < registered && !host.may_lock_any {
         findings.push(Topic::Memlock.advice(format!(
             "{} MiB of memory may be locked and registering the I/O memory of all shards takes \

@@ -103,6 +103,13 @@ fn check_cores(wanted: &Wanted, allowed: &[usize], shards: usize) -> Option<Find
 
 fn check_open_files(wanted: &Wanted, allowed: &[usize], shards: usize) -> Option<Finding> {
     let files = wanted.open_files_max.filter(|files| files / SHARD_OPEN_FILES <= shards as u64)?;
+    let files_min = SHARD_OPEN_FILES / 4 * shards as u64;
+    if files < files_min {
+        return Some(Topic::Cores.refusal(format!(
+            "The open file limit leaves the broker {files} files, and its shards need {files_min}: raise \
+             `LimitNOFILE` or `ulimit -n`."
+        )));
+    }
     let is_default = wanted.shards == 0 && wanted.cores.is_empty();
     (is_default && shards < allowed.len()).then(|| {
         Topic::Cores.advice(format!(

@@ -183,8 +183,8 @@ fn facts() -> Vec<String> {
     let defaults = corelog_broker::config::Config::default();
     vec![
         format!("Rust {}", env!("CARGO_PKG_RUST_VERSION")),
-        // Of all programs, the bench needs the newest kernel.
-        format!("Linux 5.{}", found("bench/rig/Cargo.toml", r#""linux_5_(\d+)""#)),
+        // The oldest kernel that is tested.
+        format!("Linux {}", found("broker/testing/install/kernels", r"set -- (\S+)")),
         found("broker/docs/internals/decisions/0039-one-build-and-one-kit.md", "So (the first .*)"),
         found(".ci/targets", "(x86-64 Linux)"),
         found(".ci/targets", "(64-bit ARM Linux)"),

@@ -2,8 +2,10 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -470,14 +472,24 @@ fn files_near_the_limit_of_open_files_are_reported() {
     let (mut operator, mut brokers) = (Operator::new(), prepared::<1>());
     start(&mut brokers);
     let [broker] = &mut brokers;
-    let files = broker.data.join("many");
-    fs::create_dir(&files).unwrap();
-    (0..300).for_each(|number| _ = File::create(files.join(number.to_string())).unwrap());
     broker.kill();
     broker.set_open_files_max(1_024);
+    let inherits = Arc::new(AtomicBool::new(true));
+    let flag = Arc::clone(&inherits);
+    let inherit_descriptors = move || {
+        let count = if flag.load(Ordering::Relaxed) { 910 } else { 0 };
+        // SAFETY: `dup` accesses no memory.
+        (0..count).for_each(|_| _ = unsafe { libc::dup(2) });
+        Ok(())
+    };
+    // SAFETY: the closure only makes system calls, and allocates nothing.
+    unsafe { broker.command.pre_exec(inherit_descriptors) };
     broker.start();
-    operator.sees(broker, DEGRADED, "open_files_scarce", "its limit leaves 256 for them");
-    fs::remove_dir_all(files).unwrap();
+    operator.sees(broker, DEGRADED, "open_files_scarce", "its limit is 1024");
+
+    inherits.store(false, Ordering::Relaxed);
+    broker.kill();
+    broker.start();
     operator.sees_the_end(broker);
 }
 

@@ -6,6 +6,7 @@ mod blocked_log;
 mod costly_batches;
 mod deployment;
 mod fallback;
+mod open_files;
 mod refounding;
 mod running;
 mod secured;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use corelog_protocol::command;
 use serde::Deserialize;
 
 use crate::error::{Error, Result};
@@ -102,7 +103,10 @@ fn ask(address: &str) -> Result<String> {
         .output()
         .map_err(Error::file("run", &program))?;
     if !output.status.success() {
-        return Err(Error::Cluster(format!("`corelog top --broker {address}` has failed")));
+        return Err(Error::Cluster(format!(
+            "{command} has failed",
+            command = command!("corelog top --broker {}", address)
+        )));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use corelog_protocol::text_file;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -23,7 +24,7 @@ pub fn read(path: &Path) -> io::Result<String> {
 }
 
 pub fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<T> {
-    let text = read(path).map_err(Error::file("read", path))?;
+    let text = text_file::read(path).map_err(Error::file("read", path))?;
     toml::from_str(&text).map_err(|error| Error::content(path, error))
 }
 

@@ -76,14 +76,6 @@ pub fn cores(cores: &[usize]) -> String {
     }
 }
 
-/// Quotes a word for the shell, if necessary.
-pub fn shell_word(word: &str) -> String {
-    match word.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter)) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
-}
-
 /// A progress bar on stderr, hidden if there is no terminal. It has no background thread that could disturb a
 /// measurement.
 pub fn progress(steps: u64) -> ProgressBar {

@@ -194,6 +194,7 @@ impl Driver {
                 listener_names: further.names(),
                 gate: broker.gate.as_ref().map(|gate| gate.handle(shard)),
                 audit: Arc::clone(monitor.audit()),
+                log_files_max: connection_limits.log_files,
                 mailbox,
                 command_receiver,
                 heartbeats: Arc::clone(&heartbeats[shard]),
@@ -246,7 +247,7 @@ impl Driver {
         limits: ConnectionLimits,
     ) -> Result<(), StartError> {
         let monitor = Arc::clone(monitor);
-        let on_file_count = move |files| monitor.on_file_count(files, limits.log_files);
+        let on_file_count = move |files| monitor.on_file_count(files, limits.open_files);
         self.space_thread = Some(
             space::start(directories.clone(), self.handles(), on_file_count)
                 .map_err(StartError::thread)?,

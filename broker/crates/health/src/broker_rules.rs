@@ -2,6 +2,7 @@
 
 use bytesize::ByteSize;
 use corelog_base::io::time::Nanos;
+use corelog_protocol::command;
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId};
 use corelog_protocol::message::CleanupPolicy;
 
@@ -315,20 +316,19 @@ fn check_activity(cx: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
             cx.add(Condition::DiskThrottled, format!("{id}/{directory}"), summary, &advice);
         }
         Fault::OpenFilesScarce { files, files_max } => {
-            let summary = format!(
-                "{} has {files} files open, and its limit leaves {files_max} for them",
-                cx.broker(id)
-            );
+            let summary =
+                format!("{} has {files} files open, and its limit is {files_max}", cx.broker(id));
             let advice = "raise the open file limit (`LimitNOFILE`, `ulimit -n`) and restart \
-                the broker, before it fails to create a segment";
+                the broker, before disk requests and new connections have to wait";
             cx.add(Condition::OpenFilesScarce, id, summary, advice);
         }
         Fault::MoveInterrupted { topic } => {
             let topic = topic.escape_debug();
             let summary = format!("the move of topic {topic} to another lane was interrupted");
             let advice = format!(
-                "run `corelog topic move {topic} --resume`, or `--cancel` to give up its target lane for good; until then its \
-                 partitions are served as before, but keep their tombstones"
+                "run {command}, or `--cancel` to give up its target lane for good; until then its \
+                 partitions are served as before, but keep their tombstones",
+                command = command!("corelog topic move {} --resume", topic)
             );
             cx.add(Condition::MoveInterrupted, topic.to_string(), summary, &advice);
         }
@@ -393,8 +393,13 @@ fn check_producers(cx: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
                  of topic {topic}, partition {index}"
             );
             let advice = format!(
-                "bring back the lanes of `__transactions`; if they are available, run `corelog \
-                 transaction abort --topic {topic} --partition {index} --producer {producer}`"
+                "bring back the lanes of `__transactions`; if they are available, run {command}",
+                command = command!(
+                    "corelog transaction abort --topic {} --partition {} --producer {}",
+                    topic,
+                    index,
+                    producer
+                )
             );
             cx.add(Condition::TransactionStuck, topic, summary, &advice);
         }
@@ -422,8 +427,8 @@ fn add_crowding(
             `corelog transaction abort`"
             .to_string(),
         CrowdingCause::CompactionLag => format!(
-            "the topic's compaction lag delays their purge: lower it with `corelog topic alter \
-             {topic} --config min.compaction.lag.ms=0`, and stop the program that aborts"
+            "the topic's compaction lag delays their purge: lower it with {command}, and stop the program that aborts",
+            command = command!("corelog topic alter {} --config min.compaction.lag.ms=0", topic)
         ),
         CrowdingCause::Purge => "their purge needs all replicas of the lane: bring back absent \
             brokers, resume the cleaner if it is paused, and stop the program that aborts"

@@ -255,7 +255,7 @@ pub enum Fault {
         dropped: u64,
         unstored: u64,
     },
-    /// The logs keep all their files open, and the number of files is close to their share of the open file limit.
+    /// The process is close to its open file limit.
     OpenFilesScarce {
         files: u64,
         files_max: u64,

@@ -18,6 +18,9 @@ pub const DISK_CALLS_MAX: usize = 64;
 /// Number of pool threads when io_uring is used. There are two, so that a slow call does not block the next call.
 const IO_URING_POOL_THREADS: usize = 2;
 
+/// The least memory that glommio accepts for its own buffers, which no file uses.
+const GLOMMIO_IO_BYTES: usize = 64 << 10;
+
 /// glommio's preemption timeout, set so high that it never expires. If the timer expires before the first ready task
 /// has run, for example after a SIGSTOP, glommio parks even though tasks are ready. The timer is not needed, because
 /// the reactor decides when glommio polls its rings.
@@ -47,7 +50,7 @@ pub struct ExecutorConfig {
     pub pool_cores: Vec<usize>,
     /// Name of the pool's threads, as `top` shows it.
     pub pool_name: String,
-    /// Size of the memory that is registered with the kernel, at least 64 KiB. Used only with io_uring.
+    /// The most memory that is registered with the kernel, up to 1 GiB. Used only with io_uring.
     pub io_bytes: usize,
     /// Time for which an idle executor spins before it sleeps. Used only with io_uring.
     pub spin: Duration,
@@ -57,6 +60,7 @@ pub struct ExecutorConfig {
 pub struct Executor {
     kind: Kind,
     spin: Duration,
+    io_bytes: usize,
 }
 
 enum Kind {
@@ -70,12 +74,12 @@ impl Executor {
     /// # Errors
     /// If the kernel refuses to pin the thread, to open a descriptor, or to lock a ring's memory.
     pub fn new(backend: IoBackend, config: ExecutorConfig) -> io::Result<Self> {
-        let spin = config.spin;
+        let ExecutorConfig { spin, io_bytes, .. } = config;
         let kind = match backend {
             IoBackend::IoUring => Kind::IoUring(with_io_uring(config)?),
             IoBackend::Threads => Kind::Threads(with_threads(config)?),
         };
-        Ok(Self { kind, spin })
+        Ok(Self { kind, spin, io_bytes })
     }
 
     /// Runs `main` and the tasks that it spawns, until `main` is complete. One of these tasks must drive the
@@ -84,7 +88,7 @@ impl Executor {
     /// # Errors
     /// If the kernel refuses to create a descriptor or a ring for the reactor. In that case `main` has not started.
     pub fn run<T>(self, main: impl Future<Output = T>) -> io::Result<T> {
-        let main = Reactor::serve(self.spin, main);
+        let main = Reactor::serve(self.spin, self.io_bytes, main);
         match &self.kind {
             Kind::IoUring(executor) => {
                 BACKEND.set(Some(IoBackend::IoUring));
@@ -113,7 +117,7 @@ fn with_io_uring(config: ExecutorConfig) -> io::Result<LocalExecutor> {
     };
     let placement = config.core.map_or(Placement::Unbound, Placement::Fixed);
     let mut builder = LocalExecutorBuilder::new(placement)
-        .io_memory(config.io_bytes)
+        .io_memory(GLOMMIO_IO_BYTES)
         .preempt_timer(PREEMPT_TIME)
         .blocking_thread_pool_placement(pool);
     if !config.spin.is_zero() {

@@ -1,27 +1,29 @@
-//! Files with direct I/O. Both backends ask the kernel for the same operations, and return the kernel's counts and
-//! error numbers.
+//! Files with direct I/O. Reads, writes and fsyncs take the reactor's ring, or the thread pool if there is no ring. All
+//! other calls take the thread pool.
+//!
+//! glommio's files are not used, because they submit to a polled ring on kernels that ignore the polling flag, such as
+//! Linux 6.1. The shard then spins while it waits for the disk, and can hang on a device-mapper volume.
 
 use std::fs::File;
 use std::io;
 use std::mem::ManuallyDrop;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::ops::Range;
+use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-use glommio::io::DmaFile;
 use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{opcode, squeue};
 use rustix::fs::{FallocateFlags, OFlags};
 use rustix::io::retry_on_intr;
 
-use crate::buffer::{HeapBuffer, ReadKind, WriteKind};
-use crate::reactor::in_glommio;
-use crate::{IoBackend, Reactor, ReadBytes, WriteBytes, backend, io_error, spawn_blocking};
+use crate::buffer::ALIGNMENT_BYTES;
+use crate::{Buffer, Reactor, sleep, spawn_blocking};
 
-/// The largest write that goes to the reactor's ring. Such a write is a journal write or a small write group.
-/// Larger writes gain more from glommio's registered buffers.
-pub const RING_WRITE_BYTES_MAX: usize = 128 << 10;
+/// The pause before a request is issued for the third time or later.
+const REISSUE_PAUSE: Duration = Duration::from_millis(1);
 
 /// How a file is opened. The default opens an existing file.
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,191 +34,251 @@ pub struct OpenMode {
     pub is_dsync: bool,
 }
 
-/// A file whose reads and writes bypass the page cache, except on tmpfs. Positions and lengths are multiples of 4 KiB.
+/// A file whose reads and writes bypass the page cache, except on tmpfs. Positions and ranges are multiples of 4 KiB.
+/// Clones share one descriptor.
 ///
-/// A write or an fsync must be awaited to completion, because dropping its future does not cancel it.
-pub struct DirectFile(Kind);
-
-enum Kind {
-    IoUring(DmaFile),
-    /// A file of the threads backend. Each call on the thread pool holds a reference to the file, so the descriptor
-    /// stays open until the call returns.
-    Threads {
-        file: Arc<File>,
-        inode: u64,
-    },
+/// A call must be awaited to completion, because dropping its future does not cancel it, and leaks its buffer.
+#[derive(Clone)]
+pub struct DirectFile {
+    file: Arc<File>,
+    inode: u64,
 }
+
+#[derive(Clone, Copy)]
+enum Call {
+    Read(Span),
+    Write(Span),
+    Fsync,
+}
+
+/// A part of a buffer, and its position in the file.
+#[derive(Clone, Copy)]
+struct Span {
+    address: *mut u8,
+    len: u32,
+    position: u64,
+    ring_index: Option<u16>,
+}
+
+// SAFETY: `DirectFile::transfer` keeps the memory valid, and leaves it to the thread that makes the call.
+unsafe impl Send for Span {}
 
 impl DirectFile {
     /// Opens a file for reading and writing.
-    ///
-    /// The first file that an executor opens on a device must be at least 4 KiB long. glommio reads that file to learn
-    /// whether the device supports polled I/O, and reaches the wrong conclusion if the file is empty.
     pub async fn open(path: &Path, mode: OpenMode) -> io::Result<Self> {
-        let flags = if mode.is_dsync { libc::O_DSYNC } else { 0 };
-        let is_new = mode.create.is_some();
-        let permissions = mode.create.unwrap_or(0);
-        match backend() {
-            IoBackend::IoUring => {
-                let mut options = glommio::io::OpenOptions::new();
-                options.read(true).write(true).custom_flags(flags);
-                options.create_new(is_new).mode(permissions);
-                Ok(Self(Kind::IoUring(in_glommio(options.dma_open(path)).await.map_err(io_error)?)))
+        let mut options = File::options();
+        options.read(true).write(true).custom_flags(if mode.is_dsync { libc::O_DSYNC } else { 0 });
+        options.create_new(mode.create.is_some()).mode(mode.create.unwrap_or(0));
+        let path = path.to_owned();
+        spawn_blocking(move || {
+            let file = options.open(path)?;
+            // Before Linux 6.6, tmpfs rejects the flag.
+            if rustix::fs::fstatfs(&file)?.f_type != libc::TMPFS_MAGIC {
+                rustix::fs::fcntl_setfl(&file, OFlags::DIRECT)?;
             }
-            IoBackend::Threads => {
-                let mut options = File::options();
-                options.read(true).write(true).custom_flags(flags);
-                options.create_new(is_new).mode(permissions);
-                let path = path.to_owned();
-                let (file, inode) = spawn_blocking(move || open_direct(&options, &path)).await?;
-                Ok(Self(Kind::Threads { file: Arc::new(file), inode }))
-            }
-        }
+            Ok(Self { inode: file.metadata()?.ino(), file: Arc::new(file) })
+        })
+        .await
     }
 
     pub fn inode(&self) -> u64 {
-        match &self.0 {
-            Kind::IoUring(file) => file.inode(),
-            Kind::Threads { inode, .. } => *inode,
-        }
+        self.inode
     }
 
     /// Returns the size in bytes.
     pub async fn size(&self) -> io::Result<u64> {
-        match &self.0 {
-            Kind::IoUring(file) => in_glommio(file.file_size()).await.map_err(io_error),
-            Kind::Threads { file, .. } => on_pool(file, |file| Ok(file.metadata()?.len())).await,
-        }
+        self.on_pool(|file| Ok(file.metadata()?.len())).await
     }
 
     /// Reserves the first `bytes` on the disk, and extends the file to that size.
     pub async fn allocate(&self, bytes: u64) -> io::Result<()> {
-        match &self.0 {
-            Kind::IoUring(file) => {
-                in_glommio(file.pre_allocate(bytes, false)).await.map_err(io_error)
-            }
-            Kind::Threads { file, .. } => {
-                on_pool(file, move |file| {
-                    let flags = FallocateFlags::empty();
-                    Ok(retry_on_intr(|| rustix::fs::fallocate(file, flags, 0, bytes))?)
-                })
-                .await
-            }
-        }
+        let flags = FallocateFlags::empty();
+        self.on_pool(move |file| {
+            Ok(retry_on_intr(|| rustix::fs::fallocate(file, flags, 0, bytes))?)
+        })
+        .await
     }
 
-    /// Issues a single read. Returns fewer than `len` bytes if the file ends first.
-    pub async fn read_at(&self, position: u64, len: usize) -> io::Result<ReadBytes> {
-        Ok(ReadBytes(match &self.0 {
-            Kind::IoUring(file) => ReadKind::IoUring(
-                in_glommio(file.read_at_aligned(position, len)).await.map_err(io_error)?,
-            ),
-            Kind::Threads { file, .. } => {
-                // Allocate the buffer on this thread, so that the allocator does not keep memory for each pool thread.
-                let mut buffer = HeapBuffer::new(len);
-                let (buffer, count) = on_pool(file, move |file| {
-                    let count = retry_on_intr(|| rustix::io::pread(file, &mut *buffer, position))?;
-                    Ok((buffer, count))
-                })
-                .await?;
-                ReadKind::Threads(buffer, count)
-            }
-        }))
+    /// Fills a range of the buffer, and gives the buffer back. Fails if the file ends first.
+    pub async fn read_at(
+        &self,
+        buffer: Buffer,
+        range: Range<usize>,
+        position: u64,
+    ) -> (Buffer, io::Result<()>) {
+        assert!(!buffer.is_shared(), "a buffer is read into while a write of it is in flight");
+        self.transfer(Call::Read, buffer, range, position).await
     }
 
-    /// Issues a single write, and returns the number of bytes that the kernel accepted.
-    pub async fn write_at(&self, bytes: WriteBytes, position: u64) -> io::Result<usize> {
-        match (&self.0, bytes.0) {
-            (Kind::IoUring(file), WriteKind::IoUring(buffer))
-                if buffer.len() <= RING_WRITE_BYTES_MAX =>
-            {
-                let buffer = ManuallyDrop::new(buffer);
-                let write =
-                    opcode::Write::new(Fd(file.as_raw_fd()), buffer.as_ptr(), buffer.len() as u32);
-                // SAFETY: the buffer is released only after the completion. If the future is dropped, the buffer leaks.
-                let written = unsafe { on_ring(write.offset(position).build()) }.await;
-                drop(ManuallyDrop::into_inner(buffer));
-                written
-            }
-            (Kind::IoUring(file), WriteKind::IoUring(buffer)) => {
-                in_glommio(file.write_rc_at(buffer, position)).await.map_err(io_error)
-            }
-            (Kind::Threads { file, .. }, WriteKind::Threads(buffer, len)) => {
-                on_pool(file, move |file| {
-                    Ok(retry_on_intr(|| rustix::io::pwrite(file, &buffer[..len], position))?)
-                })
-                .await
-            }
-            _ => unreachable!("neither a file nor a buffer can leave the thread of its executor"),
-        }
+    /// Writes a range of the buffer. After an error, any part of it may have been written.
+    pub async fn write_at(
+        &self,
+        buffer: &Buffer,
+        range: Range<usize>,
+        position: u64,
+    ) -> io::Result<()> {
+        self.transfer(Call::Write, buffer.clone(), range, position).await.1
     }
 
     /// Calls `fdatasync`. All writes that completed before this call become durable.
     pub async fn flush(&self) -> io::Result<()> {
-        match &self.0 {
-            Kind::IoUring(file) => {
-                let flush = opcode::Fsync::new(Fd(file.as_raw_fd())).flags(FsyncFlags::DATASYNC);
-                // SAFETY: an fsync refers to no memory.
-                unsafe { on_ring(flush.build()) }.await.map(drop)
+        // SAFETY: an fsync refers to no memory.
+        unsafe { self.execute(Call::Fsync) }.await.map(drop)
+    }
+
+    /// Returns the file if this is its last handle. The caller can then choose the thread that closes it.
+    pub fn into_file(self) -> Option<File> {
+        Arc::into_inner(self.file)
+    }
+
+    async fn transfer(
+        &self,
+        call_of: fn(Span) -> Call,
+        buffer: Buffer,
+        range: Range<usize>,
+        position: u64,
+    ) -> (Buffer, io::Result<()>) {
+        assert!(range.end <= buffer.len() && range.len() <= i32::MAX as usize);
+        let ring_index = Reactor::current().ring().and_then(|ring| buffer.register(ring));
+        let buffer = ManuallyDrop::new(buffer);
+        let result = transfer_all(range.len(), async |done| {
+            let address = buffer.start().wrapping_add(range.start + done);
+            let (len, position) = ((range.len() - done) as u32, position + done as u64);
+            // SAFETY: the span lies within the buffer, which leaks if this future is dropped.
+            unsafe { self.execute(call_of(Span { address, len, position, ring_index })) }.await
+        })
+        .await;
+        (ManuallyDrop::into_inner(buffer), result)
+    }
+
+    /// # Safety
+    /// The call's memory must stay valid until this returns, or forever if the future is dropped.
+    async unsafe fn execute(&self, call: Call) -> io::Result<usize> {
+        let reactor = Reactor::current();
+        reissue(async |attempt| match reactor.ring() {
+            Some(ring) => {
+                // A first attempt must not block, which a stacked device can report as EAGAIN. A kernel worker may block.
+                let flags = if attempt > 0 { squeue::Flags::ASYNC } else { squeue::Flags::empty() };
+                // SAFETY: the caller keeps the memory valid.
+                unsafe { ring.execute(call.entry(self.file.as_raw_fd()).flags(flags)) }.await
             }
-            Kind::Threads { file, .. } => on_pool(file, File::sync_data).await,
+            // SAFETY: as above.
+            None => self.on_pool(move |file| unsafe { call.block_on(file.as_raw_fd()) }).await,
+        })
+        .await
+    }
+
+    /// The call holds a reference to the file, so the descriptor stays open until the call returns.
+    async fn on_pool<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let file = Arc::clone(&self.file);
+        spawn_blocking(move || call(&file)).await
+    }
+}
+
+impl Call {
+    fn entry(self, file: RawFd) -> squeue::Entry {
+        let file = Fd(file);
+        match self {
+            Self::Read(Span { address, len, position, ring_index }) => match ring_index {
+                Some(at) => opcode::ReadFixed::new(file, address, len, at).offset(position).build(),
+                None => opcode::Read::new(file, address, len).offset(position).build(),
+            },
+            Self::Write(Span { address, len, position, ring_index }) => match ring_index {
+                Some(at) => {
+                    opcode::WriteFixed::new(file, address, len, at).offset(position).build()
+                }
+                None => opcode::Write::new(file, address, len).offset(position).build(),
+            },
+            Self::Fsync => opcode::Fsync::new(file).flags(FsyncFlags::DATASYNC).build(),
         }
     }
 
-    /// Returns a second handle to the same open file.
-    pub fn try_clone(&self) -> io::Result<Self> {
-        Ok(Self(match &self.0 {
-            Kind::IoUring(file) => Kind::IoUring(file.dup().map_err(io_error)?),
-            Kind::Threads { file, inode } => {
-                Kind::Threads { file: Arc::clone(file), inode: *inode }
+    /// # Safety
+    /// The call's memory must be valid.
+    unsafe fn block_on(self, file: RawFd) -> io::Result<usize> {
+        // SAFETY: the caller keeps the memory valid.
+        let result = unsafe {
+            match self {
+                Self::Read(Span { address, len, position, .. }) => {
+                    libc::pread(file, address.cast(), len as usize, position.cast_signed())
+                }
+                Self::Write(Span { address, len, position, .. }) => {
+                    libc::pwrite(file, address.cast(), len as usize, position.cast_signed())
+                }
+                Self::Fsync => libc::fdatasync(file) as isize,
             }
-        }))
+        };
+        usize::try_from(result).map_err(|_| io::Error::last_os_error())
     }
+}
 
-    /// Closes the file. A file that is merely dropped may stay open until the process exits.
-    pub async fn close(self) -> io::Result<()> {
-        match self.0 {
-            Kind::IoUring(file) => in_glommio(file.close()).await.map_err(io_error)?,
-            Kind::Threads { file, .. } => spawn_blocking(move || drop(file)).await,
+/// Issues a request until its result says something about the disk. `issue` gets the number of earlier attempts.
+///
+/// No other error is retried. After an fsync has failed with EIO, a second one would succeed without the lost writes.
+async fn reissue(mut issue: impl AsyncFnMut(u64) -> io::Result<usize>) -> io::Result<usize> {
+    let mut attempt = 0;
+    loop {
+        let result = issue(attempt).await;
+        let errno = result.as_ref().err().and_then(io::Error::raw_os_error);
+        if !matches!(errno, Some(libc::EAGAIN | libc::EINTR | libc::ECANCELED)) {
+            return result;
         }
-        Ok(())
+        if attempt > 0 {
+            sleep(REISSUE_PAUSE).await;
+        }
+        attempt += 1;
     }
 }
 
-impl AsFd for DirectFile {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        match &self.0 {
-            // SAFETY: the file keeps its descriptor open, and stays borrowed for as long as the result lives.
-            Kind::IoUring(file) => unsafe { BorrowedFd::borrow_raw(file.as_raw_fd()) },
-            Kind::Threads { file, .. } => file.as_fd(),
+/// Goes on after a short count until `len` bytes are transferred. `transfer_rest` gets the number of bytes done so far.
+async fn transfer_all(
+    len: usize,
+    mut transfer_rest: impl AsyncFnMut(usize) -> io::Result<usize>,
+) -> io::Result<()> {
+    let mut done = 0;
+    while done < len {
+        // Direct I/O can go on only at a block boundary.
+        match transfer_rest(done).await? / ALIGNMENT_BYTES {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            blocks => done += blocks * ALIGNMENT_BYTES,
         }
     }
+    Ok(())
 }
 
-/// Returns the open file and its inode. Blocks.
-fn open_direct(options: &std::fs::OpenOptions, path: &Path) -> io::Result<(File, u64)> {
-    let file = options.open(path)?;
-    // Before Linux 6.6, tmpfs rejects the flag.
-    if rustix::fs::fstatfs(&file)?.f_type != libc::TMPFS_MAGIC {
-        rustix::fs::fcntl_setfl(&file, OFlags::DIRECT)?;
+#[cfg(test)]
+mod tests {
+    use futures_lite::future::block_on;
+
+    use super::*;
+
+    #[test]
+    fn request_is_reissued_only_if_the_disk_has_not_failed() {
+        let outcomes = [libc::EAGAIN, libc::EINTR, libc::ECANCELED, libc::EIO, libc::ENOSPC];
+        let is_reissued = outcomes.map(|errno| {
+            let fail_once = async |attempt| match attempt {
+                0 => Err(io::Error::from_raw_os_error(errno)),
+                _ => Ok(0),
+            };
+            block_on(reissue(fail_once)).is_ok()
+        });
+        assert_eq!(is_reissued, [true, true, true, false, false]);
     }
-    let inode = file.metadata()?.ino();
-    Ok((file, inode))
-}
 
-/// # Safety
-/// As for [`Ring::execute`](crate::ring::Ring::execute).
-async unsafe fn on_ring(operation: squeue::Entry) -> io::Result<usize> {
-    let reactor = Reactor::current();
-    let ring = reactor.ring().expect("a file cannot leave the thread of its executor");
-    // SAFETY: the caller keeps the memory valid.
-    unsafe { ring.execute(operation) }.await
-}
-
-async fn on_pool<T: Send + 'static>(
-    file: &Arc<File>,
-    call: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    let file = Arc::clone(file);
-    spawn_blocking(move || call(&file)).await
+    #[test]
+    fn short_count_goes_on_at_the_last_whole_block_and_no_progress_is_an_error() {
+        let starts_with = |counts: &[usize]| {
+            let mut starts = Vec::new();
+            let result = block_on(transfer_all(16_384, async |done| {
+                starts.push(done);
+                Ok(counts[starts.len() - 1])
+            }));
+            (starts, result.is_ok())
+        };
+        assert_eq!(starts_with(&[4_096, 4_608, 8_192]), (vec![0, 4_096, 8_192], true));
+        assert_eq!(starts_with(&[8_192, 512]), (vec![0, 8_192], false));
+    }
 }

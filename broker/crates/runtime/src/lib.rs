@@ -6,9 +6,8 @@
 //! | --- | --- | --- |
 //! | executor | glommio | tokio's, on one thread |
 //! | sockets and timers | epoll | epoll |
-//! | small writes and fsyncs | the reactor's io_uring | `pwrite` and `fdatasync` on a thread pool |
-//! | reads and large writes | glommio's io_uring | `pread` and `pwrite` on that pool |
-//! | buffers | registered with the kernel, if the locked memory limit allows | from the heap |
+//! | reads, writes and fsyncs | the reactor's io_uring | `pread`, `pwrite` and `fdatasync` on a thread pool |
+//! | buffers | the larger ones are registered with the kernel, if the locked memory limit allows | not registered |
 //!
 //! Start reading at [`Executor`], and continue with [`Reactor`]. All other calls must run inside [`Executor::run`],
 //! unless they say otherwise. Decisions 25 and 40 give the rationale.
@@ -28,10 +27,10 @@ mod timer;
 use std::io;
 use std::time::Duration;
 
-pub use buffer::{Buffer, ReadBytes, WriteBytes};
+pub use buffer::Buffer;
 pub use corelog_tuning::IoBackend;
 pub use executor::{DISK_CALLS_MAX, Executor, ExecutorConfig, backend};
-pub use file::{DirectFile, OpenMode, RING_WRITE_BYTES_MAX};
+pub use file::{DirectFile, OpenMode};
 pub use net::Socket;
 pub use poller::{EVENTS_MAX, TOKEN_MAX};
 pub use reactor::Reactor;
@@ -42,8 +41,7 @@ pub use timer::{Timer, sleep};
 /// Backoff after running out of descriptors or memory, so that some can be released in the meantime.
 pub const SHORTAGE_PAUSE: Duration = Duration::from_millis(50);
 
-/// Converts a glommio error. glommio's own conversion drops the errno, but the errno is needed to distinguish a full
-/// disk from a broken one.
+/// Converts a glommio error. glommio's own conversion drops the errno, which tells the limit that was reached.
 fn io_error(error: glommio::GlommioError<()>) -> io::Error {
     error.raw_os_error().map_or_else(|| error.into(), io::Error::from_raw_os_error)
 }

@@ -1,7 +1,7 @@
 //! [`Reactor`] holds everything that a thread can wait for. A single rule determines how the thread waits.
 //!
 //! glommio needs about eight system calls to park and wake up, so the rule depends on whether glommio has a call in
-//! flight: a read, a large write, or work for its thread pool.
+//! flight on its thread pool.
 //!
 //! | | the loop waits |
 //! | --- | --- |
@@ -32,7 +32,7 @@ thread_local! {
     static CURRENT: RefCell<Option<Rc<Reactor>>> = const { RefCell::new(None) };
 }
 
-/// One thread's sockets, timers, small writes and fsyncs. They make progress only while one spawned task runs the
+/// One thread's sockets, timers and disk requests. They make progress only while one spawned task runs the
 /// following loop, each iteration of which is called a pass.
 ///
 /// ```ignore
@@ -65,8 +65,12 @@ enum Backend {
 
 impl Reactor {
     /// Gives the calling thread a reactor until `main` is complete.
-    pub(crate) async fn serve<T>(spin: Duration, main: impl Future<Output = T>) -> io::Result<T> {
-        CURRENT.set(Some(Rc::new(Self::new(spin)?)));
+    pub(crate) async fn serve<T>(
+        spin: Duration,
+        io_bytes: usize,
+        main: impl Future<Output = T>,
+    ) -> io::Result<T> {
+        CURRENT.set(Some(Rc::new(Self::new(spin, io_bytes)?)));
         let result = Scheduler::observe(std::pin::pin!(main)).await;
 
         if let Some(reactor) = CURRENT.take().and_then(Rc::into_inner) {
@@ -85,7 +89,7 @@ impl Reactor {
         std::mem::forget(CURRENT.take());
     }
 
-    fn new(spin: Duration) -> io::Result<Self> {
+    fn new(spin: Duration, io_bytes: usize) -> io::Result<Self> {
         let poller = Poller::new()?;
         let timers = Timers::new()?;
         poller.watch_own(timers.alarm(), EventFlags::IN)?;
@@ -94,7 +98,7 @@ impl Reactor {
             IoBackend::IoUring => {
                 let signal = CompletionSignal::new()?;
                 Backend::IoUring {
-                    ring: Ring::new(&signal)?,
+                    ring: Ring::new(&signal, io_bytes)?,
                     signal,
                     guard: RefCell::default(),
                     spin,
@@ -136,7 +140,7 @@ impl Reactor {
         self.poller.forget(source);
     }
 
-    /// Wakes the tasks whose small writes and fsyncs are complete.
+    /// Wakes the tasks whose disk requests are complete.
     pub fn take_completions(&self) {
         if let Some(ring) = self.ring() {
             ring.take_completions();
@@ -173,7 +177,7 @@ impl Reactor {
         self.scheduler.run_tasks().await
     }
 
-    /// Submits the queued writes and fsyncs. Otherwise they start with the next [`Self::poll`] or [`Self::wait`].
+    /// Submits the queued disk requests. Otherwise they start with the next [`Self::poll`] or [`Self::wait`].
     pub fn submit(&self) {
         if let Some(ring) = self.ring().filter(|ring| ring.has_unsubmitted()) {
             ring.submit();

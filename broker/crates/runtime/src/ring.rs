@@ -1,4 +1,4 @@
-//! The io_uring of a [`Reactor`](crate::Reactor). It carries the small writes and fsyncs of all files, as well as one
+//! The io_uring of a [`Reactor`](crate::Reactor). It carries the reads, writes and fsyncs of all files, as well as one
 //! poll on the epoll instance. So a single system call submits all of these, and waits for any of them to complete.
 
 use std::cell::{Cell, RefCell};
@@ -25,11 +25,16 @@ const ENTRIES: u32 = (DISK_CALLS_MAX as u32 + 1).next_power_of_two();
 const POLL: u64 = u64::MAX;
 /// How long the whole thread sleeps when the kernel has no memory for a request.
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
+/// Smaller buffers are not registered, because pinning their few pages for each request costs little.
+const REGISTERED_BYTES_MIN: usize = 64 << 10;
 
 pub(crate) struct Ring {
     ring: RefCell<IoUring>,
     slots: RefCell<[Slot; DISK_CALLS_MAX]>,
     is_poll_armed: Cell<bool>,
+    /// The unused indexes in the table of registered buffers, and the number of bytes that may still be registered.
+    free_indexes: RefCell<Vec<u16>>,
+    registrable_bytes: Cell<usize>,
 }
 
 enum Slot {
@@ -40,16 +45,58 @@ enum Slot {
 }
 
 impl Ring {
-    pub fn new(signal: &CompletionSignal) -> io::Result<Self> {
+    /// Up to `io_bytes` of buffers are registered, which may be at most 1 GiB.
+    pub fn new(signal: &CompletionSignal, io_bytes: usize) -> io::Result<Self> {
         // `DEFER_TASKRUN` is unsuitable, because with it the kernel may signal the eventfd milliseconds after a poll
         // has fired.
         let ring = IoUring::new(ENTRIES)?;
         ring.submitter().register_eventfd(signal.eventfd.as_raw_fd())?;
+        let indexes = (io_bytes / REGISTERED_BYTES_MIN).max(1) as u16;
+        ring.submitter().register_buffers_sparse(indexes.into())?;
         Ok(Self {
             ring: RefCell::new(ring),
             slots: RefCell::new([const { Slot::Free }; DISK_CALLS_MAX]),
             is_poll_armed: Cell::new(false),
+            free_indexes: RefCell::new((0..indexes).collect()),
+            registrable_bytes: Cell::new(io_bytes),
         })
+    }
+
+    /// Pins a buffer's pages for all later requests, and returns its index. Returns `None` if the buffer is small, or if
+    /// the registered memory is used up.
+    ///
+    /// # Safety
+    /// The memory must stay valid until [`Self::unregister`].
+    pub unsafe fn register(&self, start: *mut u8, len: usize) -> Option<u16> {
+        if !(REGISTERED_BYTES_MIN..=self.registrable_bytes.get()).contains(&len) {
+            return None;
+        }
+        let index = *self.free_indexes.borrow().last()?;
+        // SAFETY: the caller keeps the memory valid.
+        if unsafe { self.set_buffer(index, start, len) }.is_err() {
+            // The locked memory limit is reached. Do not try again for each request.
+            self.registrable_bytes.set(0);
+            return None;
+        }
+        self.registrable_bytes.update(|bytes| bytes - len);
+        self.free_indexes.borrow_mut().pop()
+    }
+
+    pub fn unregister(&self, index: u16, len: usize) {
+        // SAFETY: an empty buffer refers to no memory. If the call fails, the pages stay pinned until the index is reused.
+        _ = unsafe { self.set_buffer(index, std::ptr::null_mut(), 0) };
+        self.registrable_bytes.update(|bytes| bytes + len);
+        self.free_indexes.borrow_mut().push(index);
+    }
+
+    /// # Safety
+    /// No request may use the index once the memory is invalid.
+    unsafe fn set_buffer(&self, index: u16, start: *mut u8, len: usize) -> io::Result<()> {
+        let buffer = [libc::iovec { iov_base: start.cast(), iov_len: len }];
+        // SAFETY: the caller keeps the memory valid.
+        unsafe {
+            self.ring.borrow().submitter().register_buffers_update(index.into(), &buffer, None)
+        }
     }
 
     /// Queues an operation for the next submission, and awaits its result. Waits for space if the ring is full.

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use corelog_protocol::shell;
+
 use super::fence::{self, BROKER_SLICE};
 use crate::error::{Error, Result};
 use crate::host::{Device, Host};
@@ -37,7 +39,7 @@ pub fn write(folder: &Path, host: &Host, layout: &Layout, layout_path: &Path) ->
          /etc/ && systemctl daemon-reload && systemctl enable corelog-tune && systemctl restart \
          corelog-tune && systemctl try-restart corelogd",
         program.display(),
-        text::shell_word(&folder.to_string_lossy())
+        shell::quoted(&folder.to_string_lossy())
     ));
     if let Some(advice) = fence::boot_advice(host, layout) {
         text::say(&format!("\n{advice}"));

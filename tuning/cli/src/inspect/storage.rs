@@ -1,10 +1,12 @@
 //! Facts about each data directory and its underlying disks.
 
+use corelog_protocol::shell::quoted;
+
 use super::Grade::{Advice, Blocker, Warning};
 use super::fact::{Facts, joined, yes_no};
 use crate::capacity::{BLOCK_BYTES, DEPTH_MAX, Disk, FileState, FlushMethod};
 use crate::host::{Device, Host, Volume};
-use crate::text::{bandwidth, bytes, cores, count, plural, shell_word, time};
+use crate::text::{bandwidth, bytes, cores, count, plural, time};
 
 /// A spinning disk cannot make a write durable faster than this, which is half a rotation at 15,000 RPM.
 const SPINNING_COMMIT_NS_MIN: u64 = 2_000_000;
@@ -39,7 +41,7 @@ pub fn add(facts: &mut Facts, host: &Host, measured: Option<&Disk>) {
 
 fn directory(facts: &mut Facts, volume: &Volume, measured: Option<&Disk>) {
     let elsewhere = "# put the data on a local disk with ext4 or XFS";
-    let mount_point = shell_word(&volume.mount_point().unwrap_or_default());
+    let mount_point = quoted(&volume.mount_point().unwrap_or_default());
     let kind = volume.mount.as_ref().map(|mount| mount.fs_type.as_str());
     facts
         .add("data.access", volume.access.as_ref())
@@ -47,7 +49,7 @@ fn directory(facts: &mut Facts, volume: &Volume, measured: Option<&Disk>) {
         .flag_unless(
             &["works"],
             Blocker,
-            format!("install -d -o \"${{SUDO_USER:-$USER}}\" {}", shell_word(&volume.path)),
+            format!("install -d -o \"${{SUDO_USER:-$USER}}\" {}", quoted(&volume.path)),
         );
     facts
         .add("data.direct_io", volume.direct_io.as_ref())
@@ -159,7 +161,7 @@ pub fn flush_doubt(host: &Host, disk: &Device, measured: &Disk) -> Option<&'stat
 fn queues(facts: &mut Facts, host: &Host, disk: &Device, measured: Option<&Disk>) {
     let tree = &host.tree;
     let set = |file, value| {
-        format!("echo {value} > {}", shell_word(&format!("/sys/block/{}/queue/{file}", disk.name)))
+        format!("echo {value} > {}", quoted(&format!("/sys/block/{}/queue/{file}", disk.name)))
     };
     let wanted = if host.is_spinning(disk) { "mq-deadline" } else { "none" };
     facts

@@ -7,7 +7,7 @@ use super::fact::Facts;
 use crate::capacity::Processor;
 use crate::host::Host;
 use crate::layout::sysctl_path;
-use crate::plan::{IO_BYTES, RINGS_PER_SHARD};
+use crate::plan::IO_BYTES;
 use crate::text::{bandwidth, bytes, time};
 
 pub const HUGE_PAGES: &str = "sys/kernel/mm/transparent_hugepage/enabled";
@@ -29,8 +29,8 @@ fn kernel(facts: &mut Facts, host: &Host, measured: Option<&Processor>) {
     let version: Vec<u32> = parts.map_while(|part| part.parse().ok()).collect();
     facts
         .add("kernel.release", release)
-        .why("The broker is made for the io_uring of Linux 5.15 and later.")
-        .flag(version < vec![5, 15], Warning, "# install Linux 5.15 or later");
+        .why("The broker is made for the io_uring of Linux 6.1 and later.")
+        .flag(version < vec![6, 1], Warning, "# install Linux 6.1 or later");
     let disabled = tree.number::<u8>(&sysctl_path("kernel.io_uring_disabled"));
     let seccomp = tree.quantity("proc/self/status", "Seccomp:");
     let cure = match (disabled, seccomp) {
@@ -84,7 +84,7 @@ fn limits(facts: &mut Facts, host: &Host) {
         .add("limit.memlock", shown)
         .why("io_uring needs 512 KiB. Below 30 MiB per shard, each I/O maps its pages anew.")
         .flag(memlock < Some(MEMLOCK_BYTES_MIN), Warning, cure)
-        .flag(memlock < Some(shards * RINGS_PER_SHARD * IO_BYTES) && !is_exempt, Advice, cure);
+        .flag(memlock < Some(shards * IO_BYTES) && !is_exempt, Advice, cure);
     let files = limit("Max open files");
     facts
         .add("limit.open_files", files)

@@ -13,6 +13,7 @@ mod sizing;
 use std::path::{Path, PathBuf};
 
 use clap::value_parser;
+use corelog_protocol::shell;
 use corelog_tuning::SHARD_BYTES_MIN;
 use document::Document;
 use neighbour::Victims;
@@ -29,8 +30,6 @@ use crate::{files, map, text};
 
 /// The broker's default for `memory.io_bytes`.
 pub const IO_BYTES: u64 = 10 << 20;
-/// Number of io_uring rings per shard. Each ring registers the shard's I/O memory.
-pub const RINGS_PER_SHARD: u64 = 3;
 const RATE_DEFAULT: u64 = 1000;
 
 #[derive(clap::Args)]
@@ -188,12 +187,12 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     text::say(&map::terminal(host, Some(&layout)));
     text::say_wrapped(&format!("\n{}", document.summary.join("\n")));
 
-    let out = text::shell_word(&arguments.out.to_string_lossy());
+    let out = shell::quoted(&arguments.out.to_string_lossy());
     let mut prove = format!("corelog-tune prove default {out}");
     if let Some((victims, pool)) = victims.as_ref().zip(wishes.pools.first()) {
         let path = arguments.out.with_extension("load.toml");
         files::write(&path, &victims.scenario(&inputs, &pool.name))?;
-        prove += &format!(" --scenario {}", text::shell_word(&path.to_string_lossy()));
+        prove += &format!(" --scenario {}", shell::quoted(&path.to_string_lossy()));
         text::say_wrapped(&format!("\n{}", victims.advice(&pool.name)));
     } else if observed.is_some() {
         text::say_wrapped(

@@ -1,7 +1,7 @@
 //! Chooses the broker and host settings, each with its reason.
 
 use super::document::Document;
-use super::{Goal, IO_BYTES, Planner, RINGS_PER_SHARD};
+use super::{Goal, IO_BYTES, Planner};
 use crate::capacity::{COMMIT_BYTES_MAX, DEPTH_MAX, FlushMethod};
 use crate::host::Device;
 use crate::inspect::{HUGE_PAGES, IDLE_EXIT_US_MAX, OPEN_FILES_MIN};
@@ -145,12 +145,11 @@ impl Planner<'_> {
                 count(connections as f64)
             ),
         );
-        let memlock = self.shards() * (RINGS_PER_SHARD * io_bytes + (1 << 20));
+        let memlock = self.shards() * (io_bytes + (1 << 20));
         document.number(
             "memlock_bytes",
             memlock,
-            "Each shard registers `io_bytes` in three rings, \
-             and gets 1 MiB for the rings themselves.",
+            "Each shard registers `io_bytes`, and gets 1 MiB for its rings.",
         );
         if host.container().is_some() {
             return document.comment(

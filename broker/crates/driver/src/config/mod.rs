@@ -121,7 +121,7 @@ pub struct MemorySettings {
     /// Each shard's total memory budget for buffers, requests, groups and queues. If 0, the shards split a quarter of
     /// the host's or cgroup's memory.
     pub shard_bytes: u64,
-    /// Registered I/O memory of one shard. Buffers are allocated from it first.
+    /// The most memory that one shard's buffers may register with io_uring.
     pub io_bytes: u64,
 }
 
@@ -386,6 +386,13 @@ impl Config {
         within!(log.lanes_per_shard, 0, u64::from(LANES_PER_SHARD_MAX));
         within!(log.lanes_per_shard_max, 1, u64::from(LANES_PER_SHARD_MAX));
         within!(log.commits_in_flight, 1, WRITE_GROUPS_IN_FLIGHT_MAX as u64);
+        // No shell expands a path from a file, so the broker would create a folder named ~.
+        if let Some(path) = self.data.iter().find(|path| path.starts_with("~")) {
+            return Err(ConfigError(format!(
+                "`data` has {}: write the full path instead of ~.",
+                path.display()
+            )));
+        }
         within!(memory.io_bytes, 64 << 10, 1 << 30);
         if self.memory.shard_bytes != 0 {
             within!(memory.shard_bytes, SHARD_MEMORY_BYTES_MIN as u64, 1 << 40);

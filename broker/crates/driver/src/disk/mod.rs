@@ -11,6 +11,7 @@ pub(crate) mod identity;
 pub(crate) mod inspect;
 pub(crate) mod iops;
 pub(crate) mod offline;
+mod open_file;
 mod ownership;
 pub(crate) mod pacing;
 pub(crate) mod reclaim;

@@ -21,10 +21,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use corelog_base::io::disk::{DirectoryId, DiskPath, DiskRequest, FileId, OpId};
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_runtime::{DISK_CALLS_MAX, RING_WRITE_BYTES_MAX};
+use corelog_runtime::DISK_CALLS_MAX;
 
 use super::devices::{Device, Devices, is_in_journal_folder};
 
+/// A larger write is a bulk write, unless it goes to a journal.
+const SMALL_WRITE_BYTES_MAX: usize = 128 << 10;
 /// The most paced requests that a shard may have in flight. The other workers stay free for small write groups and
 /// fsyncs.
 const REQUESTS_MAX: usize = DISK_CALLS_MAX * 3 / 4;
@@ -174,7 +176,7 @@ impl Pacing {
                 return None;
             }
             DiskRequest::Write { file, len, .. } => {
-                paced.is_bulk.set(len as usize > RING_WRITE_BYTES_MAX && !paced.is_journal);
+                paced.is_bulk.set(len as usize > SMALL_WRITE_BYTES_MAX && !paced.is_journal);
                 let must_yield = paced.is_bulk.get() && queues.bulk_writes.is_enforced(now);
                 paced.part_bytes.set(must_yield.then_some(queues.part_bytes));
                 if paced.is_bulk.get() {

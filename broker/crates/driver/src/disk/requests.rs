@@ -1,20 +1,21 @@
 //! One shard's outstanding disk requests and open files.
 
-use std::cell::Cell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use corelog_base::io::disk::{DirectoryId, DiskError, DiskPath, DiskRequest, FileId, OpId};
+use corelog_base::io::disk::{DirectoryId, DiskPath, DiskRequest, FileId, OpId};
 use corelog_base::io::time::Monotonic;
 use corelog_base::log_limit::OncePerSecond;
-use corelog_runtime::DirectFile;
 
 use super::devices::{Devices, is_in_journal_folder};
 use super::directories::Directories;
 use super::file_watch::NamedFile;
-use super::pacing::{PacedFile, Pacing};
+use super::open_file::OpenFile;
+use super::pacing::Pacing;
 use super::reclaim::Reclaimer;
 use crate::executor::clock;
 
@@ -22,30 +23,15 @@ use crate::executor::clock;
 /// within two minutes.
 const FILES_PER_CHECK: usize = 256;
 
-/// A file that the shard has open.
-pub struct OpenFile {
-    pub direct: DirectFile,
-    pub path: PathBuf,
-    /// Whether an fsync is needed. For a file opened with `O_DSYNC`, this becomes false after the first fsync, because
-    /// each later write is durable when it completes. The first fsync is still needed, to persist the file's allocation
-    /// and any writes by an earlier process.
-    pub needs_flush: Cell<bool>,
-    /// Whether the file was written since the last path check.
-    pub was_written: Cell<bool>,
-    pub paced: PacedFile,
-}
-
-impl OpenFile {
-    pub fn new(direct: DirectFile, path: PathBuf, paced: PacedFile) -> Self {
-        Self { direct, path, needs_flush: Cell::new(true), was_written: Cell::new(false), paced }
-    }
-}
-
 /// The request queue and the open files.
 pub struct Disks {
     directories: Directories,
     pub devices: Devices,
     pub files: BTreeMap<FileId, Rc<OpenFile>>,
+    /// The files that have a descriptor. Beyond `descriptors_max` of them, idle files lose theirs in round-robin order.
+    with_descriptor: BTreeSet<FileId>,
+    descriptors_max: usize,
+    last_closed: FileId,
     /// The open files that should currently be at their paths. A file is not listed while the shard is renaming or
     /// replacing it.
     named: BTreeMap<FileId, NamedFile>,
@@ -62,10 +48,18 @@ pub struct Disks {
 }
 
 impl Disks {
-    pub fn new(directories: Directories, devices: Devices, reclaimer: Reclaimer) -> Self {
+    pub fn new(
+        directories: Directories,
+        devices: Devices,
+        reclaimer: Reclaimer,
+        descriptors_max: usize,
+    ) -> Self {
         Self {
             directories,
             files: BTreeMap::new(),
+            with_descriptor: BTreeSet::new(),
+            descriptors_max,
+            last_closed: FileId(0),
             named: BTreeMap::new(),
             next_checked: FileId(0),
             queue: VecDeque::new(),
@@ -131,12 +125,10 @@ impl Disks {
     }
 
     /// Logs an I/O error together with the affected file. The shard cannot do this, because it knows files only by
-    /// number. The shard handles other errors by itself.
-    pub fn on_failed(&mut self, request: &DiskRequest, error: DiskError) {
-        if error != DiskError::Io {
-            return;
-        }
-        let of = |file| self.files.get(file).map(|open| open.path.clone()).unwrap_or_default();
+    /// number.
+    pub fn on_failed(&mut self, request: &DiskRequest, error: &io::Error) {
+        let of =
+            |file| self.files.get(file).map(|open| open.path.borrow().clone()).unwrap_or_default();
         let (action, path) = match request {
             DiskRequest::Read { file, .. } => ("read", of(file)),
             DiskRequest::Open { path: disk_path, .. } | DiskRequest::List { path: disk_path } => {
@@ -154,7 +146,7 @@ impl Disks {
         if let Some(left_out) = self.failure_log.pass(clock::monotonic()) {
             tracing::error!(
                 left_out,
-                "cannot {action} {}: check the disk and the permissions",
+                "cannot {action} {} ({error}): check the disk and the permissions",
                 path.display()
             );
         }
@@ -166,22 +158,70 @@ impl Disks {
         }
     }
 
+    /// Called when a file has got a descriptor.
+    pub fn on_descriptor(&mut self, file: FileId) {
+        self.close_descriptors_above(self.descriptors_max - 1);
+        self.with_descriptor.insert(file);
+    }
+
+    /// Called when the process has no descriptor left.
+    pub fn on_no_descriptor(&mut self, error: &io::Error) {
+        self.close_descriptors_above(0);
+        if let Some(left_out) = self.failure_log.pass(clock::monotonic()) {
+            tracing::warn!(
+                left_out,
+                "a disk request waits ({error}): raise the open file limit (`LimitNOFILE`, `ulimit -n`)"
+            );
+        }
+    }
+
+    /// Closes only descriptors that can be replaced: of a clean file that is at its path, and that no request is using.
+    fn close_descriptors_above(&mut self, count: usize) {
+        while self.with_descriptor.len() > count {
+            let later =
+                self.with_descriptor.range((Bound::Excluded(self.last_closed), Bound::Unbounded));
+            let idle = later.chain(self.with_descriptor.range(..=self.last_closed)).find(|id| {
+                let open = &self.files[*id];
+                Rc::strong_count(open) == 1 && open.is_clean() && self.named.contains_key(*id)
+            });
+            let Some(&id) = idle else { return };
+            self.files[&id].descriptor.take();
+            self.with_descriptor.remove(&id);
+            self.last_closed = id;
+        }
+    }
+
+    /// Called when the shard closes a file.
+    pub fn remove(&mut self, file: FileId) -> Option<Rc<OpenFile>> {
+        self.named.remove(&file);
+        self.with_descriptor.remove(&file);
+        self.files.remove(&file)
+    }
+
+    /// Called when the shard exits.
+    pub fn close_all(&mut self) {
+        self.with_descriptor.clear();
+        self.files.clear();
+    }
+
     /// Called when an open file has been given this path.
     pub fn on_named(&mut self, file: FileId, disk_path: &DiskPath, bytes: u64) {
         let Some(open) = self.files.get(&file) else { return };
-        let (path, inode) = (open.path.clone(), open.direct.inode());
+        let (path, inode) = (open.path.borrow().clone(), open.inode);
         let (directory, is_journal) = (disk_path.directory, is_in_journal_folder(disk_path));
         self.named.insert(file, NamedFile { path, directory, inode, bytes, is_journal });
     }
 
-    /// Called before the shard closes or renames this file. Returns the file's size.
+    /// Called before the shard renames this file. Returns the file's size.
     pub fn forget_name(&mut self, file: FileId) -> u64 {
         self.named.remove(&file).map_or(0, |named| named.bytes)
     }
 
-    /// Called before the shard removes or replaces the file at this path.
-    pub fn forget_path(&mut self, path: &Path) {
-        self.named.retain(|_, named| named.path.as_os_str() != path.as_os_str());
+    /// Called before the shard removes or replaces the file at this path. Returns the open files that were there.
+    pub fn forget_path(&mut self, path: &Path) -> Vec<FileId> {
+        let forgotten =
+            self.named.extract_if(.., |_, named| named.path.as_os_str() == path.as_os_str());
+        forgotten.map(|(id, _)| id).collect()
     }
 
     /// Returns the files written since the last call, plus the next [`FILES_PER_CHECK`] files in round-robin order.

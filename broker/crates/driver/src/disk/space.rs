@@ -15,7 +15,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// Scanning all files may use at most 1/N of the elapsed time, where N is this value.
 const WALK_SHARE: u32 = 200;
 
-/// Reports the measurements to all shards now, and then periodically from a thread.
+/// Reports the measurements to all shards now, and then periodically from a thread. `on_file_count` gets the number of
+/// the process's descriptors.
 pub fn start(
     directories: Directories,
     shards: Vec<ShardHandle>,
@@ -24,17 +25,21 @@ pub fn start(
     let mut measures = vec![DirectoryMeasure::default(); usize::from(directories.count())];
     let mut walk_at = Instant::now();
     let mut measure = move || {
-        let (began, mut files) = (Instant::now(), 0);
+        let began = Instant::now();
         for (id, path) in directories.iter() {
             let measure = &mut measures[usize::from(id.0)];
             measure.free_bytes = corelog_tuning::free_bytes(path).unwrap_or(0);
             if began >= walk_at {
-                measure.file_bytes = file_bytes(path, &mut files);
+                measure.file_bytes = file_bytes(path).unwrap_or(measure.file_bytes);
             }
         }
         if began >= walk_at {
+            match fs::read_dir("/proc/self/fd") {
+                Ok(descriptors) => on_file_count(descriptors.count() as u64),
+                Err(error) if error.raw_os_error() == Some(libc::EMFILE) => on_file_count(u64::MAX),
+                Err(_) => {}
+            }
             walk_at = began + began.elapsed() * WALK_SHARE;
-            on_file_count(files);
         }
         shards.iter().for_each(|shard| shard.send(Command::SpaceMeasured(measures.clone())));
         INTERVAL
@@ -42,16 +47,12 @@ pub fn start(
     PeriodicThread::start("corelog-space", measure(), measure)
 }
 
-/// The total size of all files under a folder. Also adds the file count to `files`. Files that vanish during the scan
-/// count as empty.
-fn file_bytes(folder: &Path, files: &mut u64) -> u64 {
-    let size = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(found) if found.is_dir() => file_bytes(&entry.path(), files),
-        Ok(found) => {
-            *files += 1;
-            found.len()
-        }
-        Err(_) => 0,
+/// The total size of all files under a folder. Files and folders that cannot be read, for example because they have just
+/// vanished, count as empty.
+fn file_bytes(folder: &Path) -> io::Result<u64> {
+    let size = |entry: fs::DirEntry| match entry.metadata()? {
+        found if found.is_dir() => file_bytes(&entry.path()),
+        found => Ok(found.len()),
     };
-    fs::read_dir(folder).into_iter().flatten().flatten().map(size).sum()
+    Ok(fs::read_dir(folder)?.flatten().flat_map(size).sum())
 }

@@ -6,32 +6,28 @@
 //! reads it.
 
 use std::io;
-use std::os::fd::AsFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskPath, DiskRequest, FileId, ListedFile};
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_runtime::{
-    Buffer, DISK_CALLS_MAX, DirectFile, OpenMode, SHORTAGE_PAUSE, sleep, spawn, spawn_blocking,
+    DISK_CALLS_MAX, DirectFile, OpenMode, SHORTAGE_PAUSE, sleep, spawn, spawn_blocking,
     yield_if_due,
 };
+use rustix::io::Errno;
 
 use super::devices::is_in_journal_folder;
 use super::identity;
+use super::open_file::OpenFile;
 use super::pacing::PacedFile;
-use super::requests::OpenFile;
 use crate::executor::core::{Core, Life};
 
 /// The largest single read or write. Longer requests are split.
 const IO_BYTES_MAX: usize = 1 << 20;
 
-/// Reads of at least this size are not copied: the slot adopts the read's buffer instead. Smaller reads are cheap to
-/// copy, and keeping their buffers would fragment glommio's registered memory.
-const ADOPTED_BYTES_MIN: usize = 64 << 10;
-
-type Outcome = Result<DiskDone, DiskError>;
+type Outcome = io::Result<DiskDone>;
 
 /// One worker, which executes requests until the shard exits.
 pub async fn work(core: Rc<Core>) {
@@ -44,8 +40,12 @@ pub async fn work(core: Rc<Core>) {
         let done = match carry_out(&core, request.clone()).await {
             Ok(done) => done,
             Err(error) => {
-                core.with(|inner| inner.disks.on_failed(&request, error));
-                DiskDone::Failed(error)
+                // The shard handles the other errors by itself.
+                let kind = disk_error(&error);
+                if kind == DiskError::Io {
+                    core.with(|inner| inner.disks.on_failed(&request, &error));
+                }
+                DiskDone::Failed(kind)
             }
         };
         // Yield if needed before reporting a read. Dozens of reads may complete at once, and verifying all their bytes
@@ -66,59 +66,37 @@ async fn carry_out(core: &Core, request: DiskRequest) -> Outcome {
             written
         }
         DiskRequest::Flush { file } => {
-            let file = file_of(core, file)?;
-            if file.needs_flush.get() {
-                file.direct.flush().await.map_err(disk_error)?;
-                file.needs_flush.set(!file.paced.is_dsync);
+            let (open, direct) = file_of(core, file).await?;
+            let writes = open.writes.get();
+            if open.needs_flush.get() {
+                direct.flush().await?;
+                open.needs_flush.set(!open.paced.is_dsync);
             }
+            open.flushed_writes.update(|flushed| flushed.max(writes));
             Ok(DiskDone::Done)
         }
         DiskRequest::Read { file, position, slot, len } => {
             read(core, file, position, slot, len as usize).await
         }
-        DiskRequest::Open { file, path: disk_path } => {
-            let path = core.with(|inner| inner.disks.path(&disk_path));
-            let (direct, paced) = open(core, &disk_path, false).await?;
-            let bytes = direct.size().await.map_err(disk_error)?;
-            insert_file(core, file, OpenFile::new(direct, path, paced));
-            core.with(|inner| inner.disks.on_named(file, &disk_path, bytes));
-            Ok(DiskDone::Opened { bytes })
+        DiskRequest::Open { file, path } => {
+            Ok(DiskDone::Opened { bytes: open(core, file, &path, None).await? })
         }
-        DiskRequest::Create { file, path: disk_path, bytes } => {
-            let path = core.with(|inner| inner.disks.path(&disk_path));
-            let (direct, paced) = open(core, &disk_path, true).await?;
-            if let Err(error) = direct.allocate(bytes).await {
-                let error = disk_error(error);
-                _ = direct.close().await;
-                blocking(move || std::fs::remove_file(path)).await?;
-                return Err(error);
-            }
-            insert_file(core, file, OpenFile::new(direct, path, paced));
-            core.with(|inner| inner.disks.on_named(file, &disk_path, bytes));
+        DiskRequest::Create { file, path, bytes } => {
+            open(core, file, &path, Some(bytes)).await?;
             Ok(DiskDone::Done)
         }
-        DiskRequest::Rename { file, to } => {
-            let from = file_of(core, file)?.path.clone();
-            let path = core.with(|inner| inner.disks.path(&to));
-            let target = path.clone();
-            core.with(|inner| inner.disks.forget_path(&target));
-            let bytes = core.with(|inner| inner.disks.forget_name(file));
-            blocking(move || std::fs::rename(from, target)).await?;
-            rename_open(core, file, path)?;
-            core.with(|inner| inner.disks.on_named(file, &to, bytes));
-            Ok(DiskDone::Done)
-        }
+        DiskRequest::Rename { file, to } => rename(core, file, &to).await,
         DiskRequest::Close { file } => close(core, file).await,
         DiskRequest::Remove { path: disk_path } => {
             let path = core.with(|inner| inner.disks.path(&disk_path));
             let reclaimer = core.with(|inner| inner.disks.reclaimer.clone());
-            core.with(|inner| inner.disks.forget_path(&path));
-            blocking(move || reclaimer.remove(&path)).await?;
+            forget_path(core, &path).await;
+            blocking(core, move || reclaimer.remove(&path)).await?;
             Ok(DiskDone::Done)
         }
         DiskRequest::MakeFolder { path: disk_path } => {
             let root = core.with(|inner| inner.disks.directory(disk_path.directory));
-            blocking(move || {
+            blocking(core, move || {
                 // An older release would ignore a journal, so it must refuse the directory from now on.
                 if is_in_journal_folder(&disk_path) {
                     identity::raise_format(&root)?;
@@ -130,93 +108,106 @@ async fn carry_out(core: &Core, request: DiskRequest) -> Outcome {
         }
         DiskRequest::SyncFolder { path: disk_path } => {
             let path = core.with(|inner| inner.disks.path(&disk_path));
-            let folder = open_folder(core, &path).await?;
-            blocking(move || folder.sync_all()).await?;
+            blocking(core, move || std::fs::File::open(&path)?.sync_all()).await?;
             Ok(DiskDone::Done)
         }
         DiskRequest::List { path: disk_path } => {
             let path = core.with(|inner| inner.disks.path(&disk_path));
-            Ok(DiskDone::Listed { files: blocking(move || list(&path)).await? })
+            Ok(DiskDone::Listed { files: blocking(core, move || list(&path)).await? })
         }
         DiskRequest::Space { directory } => {
             let path = core.with(|inner| inner.disks.directory(directory));
-            let free_bytes = blocking(move || corelog_tuning::free_bytes(&path)).await?;
+            let free_bytes = blocking(core, move || corelog_tuning::free_bytes(&path)).await?;
             Ok(DiskDone::Space { free_bytes })
         }
     }
 }
 
+/// Opens a file, or creates it with `new_bytes`. Returns its size.
 async fn open(
     core: &Core,
+    file: FileId,
     disk_path: &DiskPath,
-    is_new: bool,
-) -> Result<(DirectFile, PacedFile), DiskError> {
+    new_bytes: Option<u64>,
+) -> io::Result<u64> {
     let (path, is_dsync) =
         core.with(|inner| (inner.disks.path(disk_path), inner.disks.devices.uses_dsync(disk_path)));
-    let mode = OpenMode { create: is_new.then_some(identity::FILE_MODE), is_dsync };
-    let direct = DirectFile::open(&path, mode).await.map_err(disk_error)?;
-    Ok((direct, PacedFile::new(disk_path, is_dsync)))
+    let mode = OpenMode { create: new_bytes.map(|_| identity::FILE_MODE), is_dsync };
+    let direct = await_descriptor(core, async || DirectFile::open(&path, mode).await).await?;
+    if let Some(bytes) = new_bytes
+        && let Err(error) = direct.allocate(bytes).await
+    {
+        drop(direct);
+        spawn_blocking(move || std::fs::remove_file(path)).await?;
+        return Err(error);
+    }
+    let bytes = if let Some(bytes) = new_bytes { bytes } else { direct.size().await? };
+
+    let open = Rc::new(OpenFile::new(direct, path, PacedFile::new(disk_path, is_dsync)));
+    core.with(|inner| {
+        assert!(inner.disks.files.insert(file, open).is_none(), "a file number is used twice");
+        inner.disks.on_descriptor(file);
+        inner.disks.on_named(file, disk_path, bytes);
+    });
+    Ok(bytes)
+}
+
+async fn rename(core: &Core, file: FileId, to: &DiskPath) -> Outcome {
+    let (open, _) = file_of(core, file).await?;
+    let (from, path) = (open.path.borrow().clone(), core.with(|inner| inner.disks.path(to)));
+    forget_path(core, &path).await;
+    let bytes = core.with(|inner| inner.disks.forget_name(file));
+    let target = path.clone();
+    spawn_blocking(move || std::fs::rename(from, target)).await?;
+    open.path.replace(path);
+    core.with(|inner| inner.disks.on_named(file, to, bytes));
+    Ok(DiskDone::Done)
+}
+
+/// Called before the file at this path loses its name. It cannot be reopened afterwards, so it gets a descriptor for good.
+async fn forget_path(core: &Core, path: &Path) {
+    for file in core.with(|inner| inner.disks.forget_path(path)) {
+        _ = file_of(core, file).await;
+    }
 }
 
 async fn close(core: &Core, file: FileId) -> Outcome {
-    core.with(|inner| inner.disks.forget_name(file));
-    let open = core.with(|inner| inner.disks.files.remove(&file));
-    let open = open.ok_or(DiskError::Missing)?;
-    // The table must hold the only reference. Otherwise a request for this file is still in flight.
-    let open = Rc::into_inner(open).ok_or(DiskError::Io)?;
+    let open = core.with(|inner| inner.disks.remove(file)).ok_or(Errno::NOENT)?;
 
     // The last close of a replaced file frees its blocks, which takes milliseconds, so that close must not run on the
     // shard's thread.
-    let last = open.direct.as_fd().try_clone_to_owned();
-    open.direct.close().await.map_err(disk_error)?;
-    let (reclaimer, path) = (core.with(|inner| inner.disks.reclaimer.clone()), open.path);
-    _ = blocking(move || last.map(|last| reclaimer.close(last.into(), &path))).await;
+    if let Some(last) = open.descriptor.take().and_then(DirectFile::into_file) {
+        let (reclaimer, path) =
+            (core.with(|inner| inner.disks.reclaimer.clone()), open.path.take());
+        spawn_blocking(move || reclaimer.close(last, &path)).await;
+    }
     Ok(DiskDone::Done)
 }
 
 async fn write(core: &Core, file: FileId, position: u64, slot: Slot, len: usize) -> Outcome {
     assert_aligned(position, len);
-    let file = file_of(core, file)?;
-    file.was_written.set(true);
+    let (open, direct) = file_of(core, file).await?;
+    open.was_written.set(true);
 
-    let part_bytes_max = file.paced.write_bytes_max().unwrap_or(usize::MAX).min(IO_BYTES_MAX);
-    let first_len = len.min(part_bytes_max);
-    let loan = Loan::new(core, slot);
-    let buffer = core.with(|inner| inner.memory.prefix(slot, first_len));
-    let written = file.direct.write_at(buffer, position).await.map_err(disk_error)?;
-    check_full_length(written, first_len)?;
-
-    for done in (first_len..len).step_by(part_bytes_max) {
-        // Each part after the first is copied into its own buffer, because a write can borrow only the start of a slot.
-        let part = (len - done).min(part_bytes_max);
-        let mut buffer = Buffer::new(part);
-        core.with(|inner| {
-            buffer.copy_from_slice(&inner.memory.bytes(slot)[done..done + part]);
-        });
-        let written = file
-            .direct
-            .write_at(buffer.prefix(part), position + done as u64)
-            .await
-            .map_err(disk_error)?;
-        check_full_length(written, part)?;
+    let _loan = Loan::new(core, slot);
+    let buffer = core.with(|inner| inner.memory.share(slot));
+    let part_bytes = open.paced.write_bytes_max().unwrap_or(usize::MAX).min(IO_BYTES_MAX);
+    for done in (0..len).step_by(part_bytes) {
+        direct.write_at(&buffer, done..len.min(done + part_bytes), position + done as u64).await?;
+        open.writes.update(|writes| writes + 1);
     }
-    drop(loan);
     Ok(DiskDone::Done)
 }
 
 async fn read(core: &Core, file: FileId, position: u64, slot: Slot, len: usize) -> Outcome {
     assert_aligned(position, len);
-    let file = file_of(core, file)?;
+    let (_open, direct) = file_of(core, file).await?;
     for done in (0..len).step_by(IO_BYTES_MAX) {
-        let part = (len - done).min(IO_BYTES_MAX);
-        let result = file.direct.read_at(position + done as u64, part).await.map_err(disk_error)?;
-        // For an aligned read, the length is the count that the kernel returned. A short read means that the file ends
-        // early.
-        check_full_length(result.len(), part)?;
-        core.with(|inner| match part == len && len >= ADOPTED_BYTES_MIN {
-            true => inner.memory.adopt(slot, result),
-            false => inner.memory.bytes_mut(slot)[done..done + part].copy_from_slice(&result),
-        });
+        let block = core.with(|inner| inner.memory.take_block(slot));
+        let range = done..len.min(done + IO_BYTES_MAX);
+        let (block, result) = direct.read_at(block, range, position + done as u64).await;
+        core.with(|inner| inner.memory.put_block(slot, block));
+        result?;
     }
     Ok(DiskDone::Done)
 }
@@ -240,29 +231,35 @@ impl Drop for Loan<'_> {
     }
 }
 
-fn insert_file(core: &Core, file: FileId, open: OpenFile) {
-    let before = core.with(|inner| inner.disks.files.insert(file, Rc::new(open)));
-    assert!(before.is_none(), "a file number is used twice");
+/// Returns an open file with its descriptor. The file keeps that descriptor for as long as the caller holds the file.
+async fn file_of(core: &Core, file: FileId) -> io::Result<(Rc<OpenFile>, DirectFile)> {
+    let open = core.with(|inner| inner.disks.files.get(&file).cloned()).ok_or(Errno::NOENT)?;
+    if open.descriptor.borrow().is_none() {
+        // Boxed, so that this rare case does not enlarge the future of every request.
+        Box::pin(reopen(core, file, &open)).await?;
+    }
+    let direct = open.descriptor.borrow().clone().ok_or(Errno::NOENT)?;
+    Ok((open, direct))
 }
 
-fn rename_open(core: &Core, file: FileId, path: PathBuf) -> Result<(), DiskError> {
-    core.with(|inner| {
-        let open = inner.disks.files.get_mut(&file).ok_or(DiskError::Missing)?;
-        match Rc::get_mut(open) {
-            Some(open) => open.path = path,
-            // Another request for this file is in flight and shares this entry. Leave the old entry to that request,
-            // and create a new one with the new path.
-            None => {
-                let direct = open.direct.try_clone().map_err(disk_error)?;
-                *open = Rc::new(OpenFile::new(direct, path, open.paced.clone()));
-            }
-        }
-        Ok(())
-    })
-}
+async fn reopen(core: &Core, file: FileId, open: &OpenFile) -> io::Result<()> {
+    let path = open.path.borrow().clone();
+    let mode = OpenMode { create: None, is_dsync: open.paced.is_dsync };
+    let reopened = await_descriptor(core, async || DirectFile::open(&path, mode).await).await;
 
-fn file_of(core: &Core, file: FileId) -> Result<Rc<OpenFile>, DiskError> {
-    core.with(|inner| inner.disks.files.get(&file).cloned()).ok_or(DiskError::Missing)
+    // Another request may have opened or closed the file meanwhile. It may even have renamed or replaced it since.
+    if open.descriptor.borrow().is_some()
+        || core.with(|inner| !inner.disks.files.contains_key(&file))
+    {
+        return Ok(());
+    }
+    match reopened {
+        Ok(direct) if direct.inode() == open.inode => _ = open.descriptor.replace(Some(direct)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => return Err(io::Error::other("the file was removed or replaced")),
+    }
+    core.with(|inner| inner.disks.on_descriptor(file));
+    Ok(())
 }
 
 fn assert_aligned(position: u64, len: usize) {
@@ -270,11 +267,7 @@ fn assert_aligned(position: u64, len: usize) {
     assert!(position.is_multiple_of(block) && len.is_multiple_of(BLOCK_BYTES) && len > 0);
 }
 
-fn check_full_length(count: usize, expected: usize) -> Result<(), DiskError> {
-    if count == expected { Ok(()) } else { Err(DiskError::Io) }
-}
-
-fn disk_error(error: io::Error) -> DiskError {
+fn disk_error(error: &io::Error) -> DiskError {
     match error.raw_os_error() {
         Some(libc::ENOSPC | libc::EDQUOT) => DiskError::Full,
         Some(libc::ENOENT) => DiskError::Missing,
@@ -285,21 +278,24 @@ fn disk_error(error: io::Error) -> DiskError {
 }
 
 async fn blocking<T: Send + 'static>(
-    act: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> Result<T, DiskError> {
-    spawn_blocking(act).await.map_err(disk_error)
+    core: &Core,
+    act: impl Fn() -> io::Result<T> + Clone + Send + 'static,
+) -> io::Result<T> {
+    await_descriptor(core, async || spawn_blocking(act.clone()).await).await
 }
 
-/// Opens a folder. Waits while the process is out of descriptors: a temporary shortage must not prevent a rename from
-/// becoming durable.
-async fn open_folder(core: &Core, path: &Path) -> Result<std::fs::File, DiskError> {
+/// Repeats a call while the process is out of descriptors, because a shortage says nothing about the disk.
+async fn await_descriptor<T>(core: &Core, call: impl AsyncFn() -> io::Result<T>) -> io::Result<T> {
     loop {
-        let path = path.to_owned();
-        match blocking(move || std::fs::File::open(path)).await {
-            Err(DiskError::Resources) if core.life() != Life::Dead => {
+        match call().await {
+            Err(error)
+                if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
+                    && core.life() != Life::Dead =>
+            {
+                core.with(|inner| inner.disks.on_no_descriptor(&error));
                 sleep(SHORTAGE_PAUSE).await;
             }
-            opened => return opened,
+            result => return result,
         }
     }
 }
@@ -334,33 +330,6 @@ fn list(path: &Path) -> io::Result<Vec<ListedFile>> {
     }
     files.sort_by(|left, right| left.name.cmp(&right.name));
     Ok(files)
-}
-
-/// Closes the remaining open files when a shard exits.
-pub async fn close_all(core: &Core) {
-    for file in core.with(|inner| std::mem::take(&mut inner.disks.files)).into_values() {
-        if let Some(file) = Rc::into_inner(file) {
-            _ = file.direct.close().await;
-        }
-    }
-}
-
-/// Opens and reads a non-empty file in a data directory. Must run before any other file on that device is opened; see
-/// [`DirectFile::open`] for the reason.
-pub async fn probe(directory: &Path) -> io::Result<()> {
-    let path = directory.join(identity::FILE);
-    let file = DirectFile::open(&path, OpenMode::default()).await?;
-    let [first, second] = identity::COPIES;
-    // Fall back to the second copy of the identity, because one of the two copies may be unreadable.
-    let read = match file.read_at(first, BLOCK_BYTES).await {
-        Err(_) => file.read_at(second, BLOCK_BYTES).await,
-        read => read,
-    };
-    let block = read?;
-    if block.len() != BLOCK_BYTES {
-        return Err(io::Error::other("the probe file is shorter than a block"));
-    }
-    file.close().await
 }
 
 /// Spawns [`DISK_CALLS_MAX`] workers. That is more concurrency than a device needs. Additional requests wait in the

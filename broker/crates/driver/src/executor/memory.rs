@@ -1,14 +1,13 @@
 //! The pool of buffers that the state machines borrow: DMA memory in power-of-two size classes, each with a free list.
 //!
-//! Buffers come from the executor's registered memory or, once that runs out, from the heap. A freed buffer stays in
-//! its free list until it has been unused for a long time, or until the idle buffers together exceed `IDLE_BYTES_MAX`.
+//! A freed buffer stays in its free list until it has been unused for a long time, or until the idle buffers together
+//! exceed `IDLE_BYTES_MAX`.
 //!
-//! A disk read returns its own buffer. A slot adopts that buffer in place of its block, so that the bytes reach the
-//! socket without a copy. In the same way, a slot keeps the vector in which bytes arrived from another shard.
+//! A slot keeps the vector in which bytes arrived from another shard, so that they reach the socket without a copy.
 
 use corelog_base::io::memory::{LentRange, Memory, Piece, Slot, slot_bytes};
 use corelog_base::limits::SLOT_BYTES_MIN;
-use corelog_runtime::{Buffer, ReadBytes, WriteBytes};
+use corelog_runtime::Buffer;
 
 use super::heap;
 
@@ -23,14 +22,11 @@ const LARGE_BLOCK_BYTES: usize = 4 << 20;
 
 /// The memory of a slot.
 enum Contents {
-    /// The slot is free.
+    /// The slot is free, or a disk read has its block.
     None,
     Block(Buffer),
-    /// The result of a disk read, which may be shorter than the slot. The bytes are copied into a block before they are
-    /// changed or written to disk.
-    Adopted(ReadBytes),
-    /// Bytes from another shard. Like an adopted read, they are copied into a block before they are changed or written
-    /// to disk.
+    /// Bytes from another shard, which may be shorter than the slot. They are copied into a block before they are changed
+    /// or written to disk.
     Moved(Vec<u8>),
 }
 
@@ -40,7 +36,6 @@ impl Contents {
         match self {
             Self::None => unreachable!("a used slot has a buffer"),
             Self::Block(block) => block,
-            Self::Adopted(read) => read,
             Self::Moved(bytes) => bytes,
         }
     }
@@ -142,7 +137,7 @@ impl IdleBlocks {
 }
 
 impl SlotState {
-    /// Returns the slot's block. Adopted or moved bytes are first copied into a block.
+    /// Returns the slot's block. Moved bytes are first copied into a block.
     #[inline]
     fn block(&mut self, idle: &mut IdleBlocks) -> &mut Buffer {
         if !matches!(self.contents, Contents::Block(_)) {
@@ -163,7 +158,6 @@ fn class_of(bytes: usize) -> usize {
 }
 
 impl DmaMemory {
-    /// Must be called on an executor, whose registered memory the pool uses.
     pub fn new() -> Self {
         Self {
             slots: Vec::new(),
@@ -180,7 +174,7 @@ impl DmaMemory {
     }
 
     /// Frees some of the blocks that have been idle since the last call. Otherwise each class would keep the blocks
-    /// from its largest burst, and no registered memory would be left for disk reads.
+    /// from its largest burst.
     pub fn free_unused(&mut self) {
         self.idle.free_unused();
     }
@@ -221,23 +215,23 @@ impl DmaMemory {
         state
     }
 
-    /// Returns the first `len` bytes of a lent slot as a buffer for a write.
-    pub fn prefix(&mut self, slot: Slot, len: usize) -> WriteBytes {
+    /// Shares the block of a lent slot for a disk write.
+    pub fn share(&mut self, slot: Slot) -> Buffer {
         assert!(self.state(slot).lent.loans() > 0, "only a lent slot can be written");
-        self.slots[slot.index as usize].block(&mut self.idle).prefix(len)
+        self.slots[slot.index as usize].block(&mut self.idle).clone()
     }
 
-    /// Makes the result of a disk read the slot's contents.
-    pub fn adopt(&mut self, slot: Slot, read: ReadBytes) {
-        let state = self.state_mut(slot);
-        assert_eq!(
-            state.lent.loans(),
-            0,
-            "a slot is changed while a write or send of it is in flight"
-        );
-        assert!(read.len() <= state.capacity);
-        let replaced = std::mem::replace(&mut state.contents, Contents::Adopted(read));
-        self.idle.put(replaced);
+    /// Takes a slot's block for a disk read. The slot must not be used until [`Self::put_block`].
+    pub fn take_block(&mut self, slot: Slot) -> Buffer {
+        assert_eq!(self.state(slot).lent.loans(), 0, "a slot is read into while lent");
+        let state = &mut self.slots[slot.index as usize];
+        let block = state.block(&mut self.idle).clone();
+        state.contents = Contents::None;
+        block
+    }
+
+    pub fn put_block(&mut self, slot: Slot, block: Buffer) {
+        self.state_mut(slot).contents = Contents::Block(block);
     }
 
     /// Marks the piece as being read by the kernel until [`Self::give_back`]. It must not change in the meantime.
@@ -354,13 +348,11 @@ impl Memory for DmaMemory {
 
 #[cfg(test)]
 mod tests {
-    use corelog_runtime::{DirectFile, OpenMode};
-
     use super::*;
     use crate::tests::{on_both_executors, on_threads};
 
     #[test]
-    fn slot_keeps_its_capacity_after_a_write_of_a_prefix() {
+    fn slot_keeps_its_capacity_after_two_writes() {
         on_both_executors(async || {
             let mut memory = DmaMemory::new();
             let slot = memory.allocate(10_000);
@@ -368,10 +360,8 @@ mod tests {
             memory.bytes_mut(slot)[0] = 7;
             memory.lend(Piece::new(slot, 0, 1));
             memory.lend(Piece::new(slot, 0, 1));
-            let first = memory.prefix(slot, 4096);
-            let second = memory.prefix(slot, 8192);
-            assert!(std::ptr::eq(first.as_ptr(), &memory.bytes(slot)[..4096]));
-            assert!(std::ptr::eq(second.as_ptr(), &memory.bytes(slot)[..8192]));
+            let [first, second] = [(); 2].map(|()| memory.share(slot));
+            assert!(std::ptr::eq(&*first, memory.bytes(slot)) && std::ptr::eq(&*first, &*second));
             assert_eq!(memory.bytes(slot)[0], 7);
             assert_eq!(first.as_ptr().addr() % 4096, 0);
             drop((first, second));
@@ -384,37 +374,6 @@ mod tests {
             assert_eq!(again.index, slot.index);
             assert_ne!(again.generation, slot.generation);
             memory.release(again);
-        });
-    }
-
-    #[test]
-    fn adopted_read_is_served_in_place_and_copied_before_a_change() {
-        let Some(directory) = corelog_testhost::real_directory() else { return };
-        let path = directory.path().join("file");
-        let read: Vec<u8> = (0..251).cycle().take(12 << 10).collect();
-        std::fs::write(&path, &read).unwrap();
-        on_both_executors(async || {
-            let file = DirectFile::open(&path, OpenMode::default()).await.unwrap();
-            let mut memory = DmaMemory::new();
-            let [changed, target, written] = [(); 3].map(|()| memory.allocate(read.len()));
-            for slot in [changed, target, written] {
-                let bytes = file.read_at(0, read.len()).await.unwrap();
-                let address = bytes.as_ptr();
-                memory.adopt(slot, bytes);
-                assert_eq!(memory.bytes(slot).as_ptr(), address);
-                assert_eq!(memory.capacity(slot), 16 << 10);
-            }
-            assert_eq!(memory.bytes_mut(changed)[..read.len()], *read);
-            assert_eq!(memory.bytes(changed).len(), 16 << 10);
-            assert_eq!(memory.pair(written, target).1[..read.len()], *read);
-            memory.lend(Piece::new(written, 0, memory.capacity(written)));
-            let end = read.len() as u64;
-            file.write_at(memory.prefix(written, read.len()), end).await.unwrap();
-            assert_eq!(*file.read_at(end, read.len()).await.unwrap(), *read);
-            memory.give_back(written);
-            [changed, target, written].into_iter().for_each(|slot| memory.release(slot));
-            assert_eq!(memory.used_bytes(), 0);
-            file.close().await.unwrap();
         });
     }
 
@@ -489,25 +448,6 @@ mod tests {
             let slot = memory.allocate(LARGE_BLOCK_BYTES);
             assert!(pages.iter().filter(is_resident).count() < pages.len() / 2);
             memory.release(slot);
-        });
-    }
-
-    #[test]
-    fn buffers_beyond_the_registered_memory_come_from_the_heap() {
-        on_both_executors(async || {
-            let mut memory = DmaMemory::new();
-            let slots: Vec<Slot> = (0..64).map(|_| memory.allocate(1 << 20)).collect();
-            assert_eq!(memory.used_bytes(), 64 << 20);
-            for (value, slot) in (0u8..).zip(&slots) {
-                memory.bytes_mut(*slot).fill(value);
-            }
-            for (value, slot) in (0u8..).zip(&slots) {
-                assert_eq!(memory.bytes(*slot)[(1 << 20) - 1], value);
-            }
-            for slot in slots {
-                memory.release(slot);
-            }
-            assert_eq!(memory.used_bytes(), 0);
         });
     }
 }

@@ -53,6 +53,8 @@ pub struct Setup {
     pub listener_names: ListenerNames,
     pub gate: Option<GateHandle>,
     pub audit: Arc<AuditLog>,
+    /// The number of descriptors above which the shard closes those of idle files.
+    pub log_files_max: usize,
     pub mailbox: Mailbox,
     pub command_receiver: CommandReceiver,
     /// Counts heartbeats for the watchdog.
@@ -63,15 +65,6 @@ pub struct Setup {
 /// Runs one shard until it receives [`Command::Exit`].
 pub async fn run(setup: Setup) {
     let Setup { shard, machine, directories, accept_config, mailbox, command_receiver, .. } = setup;
-    for (_, directory) in directories.iter() {
-        if let Err(error) = workers::probe(directory).await {
-            let text =
-                format!("cannot read {} directly: {error}: check the disk", directory.display());
-            _ = setup.reports.send((shard, ShardReport::Failed(text)));
-            return;
-        }
-    }
-
     let watched = readiness::watch_mailbox(mailbox.signal());
     let wake_socket = match watched.and_then(|()| Socket::new(command_receiver.wake_socket.into()))
     {
@@ -83,7 +76,7 @@ pub async fn run(setup: Setup) {
         }
     };
 
-    let disks = Disks::new(directories, setup.devices, setup.reclaimer);
+    let disks = Disks::new(directories, setup.devices, setup.reclaimer, setup.log_files_max);
     let core = Core::new(machine(), disks, mailbox, setup.gate, setup.helper.tasks, setup.audit);
     core.with(|inner| {
         inner.listener_names = setup.listener_names;
@@ -105,7 +98,7 @@ pub async fn run(setup: Setup) {
     spawn(event_loop::run(Rc::clone(&core))).await;
 
     drop(core.with(|inner| inner.take_resources()));
-    workers::close_all(&core).await;
+    core.with(|inner| inner.disks.close_all());
     // glommio never drops a task that is asleep when the executor exits. Such a task would leak the shard's memory and
     // descriptors.
     for task in tasks {

@@ -37,8 +37,10 @@ pub struct ConnectionLimits {
     /// The most connections that may be waiting to send their preamble. All shards together may use an eighth of the
     /// descriptors for such connections.
     pub preambles: usize,
-    /// The number of descriptors that remain for the logs once all shards' connections are subtracted.
-    pub log_files: u64,
+    /// The descriptors for the files of a shard's logs. All shards together use an eighth of the descriptors for those.
+    pub log_files: usize,
+    /// The limit of the whole process.
+    pub open_files: u64,
 }
 
 impl ConnectionLimits {
@@ -63,14 +65,10 @@ impl ConnectionLimits {
     fn from_open_files(configured: u32, open_files_max: u64, shards: usize) -> Self {
         let shards = (shards as u64).max(1);
         let connections = (open_files_max - open_files_max / 4) / shards;
-        let preambles = open_files_max / 8 / shards;
+        let eighth = usize::try_from(open_files_max / 8 / shards).unwrap_or(usize::MAX).max(1);
         let connections =
             u32::try_from(connections).unwrap_or(u32::MAX).clamp(1, configured.max(1));
-        Self {
-            connections,
-            log_files: open_files_max.saturating_sub(u64::from(connections) * shards),
-            preambles: usize::try_from(preambles).unwrap_or(usize::MAX).max(1),
-        }
+        Self { connections, preambles: eighth, log_files: eighth, open_files: open_files_max }
     }
 }
 
@@ -87,7 +85,7 @@ mod tests {
         assert_eq!(limits(10_000, 1_024, 8).connections, 96);
         assert_eq!(limits(10_000, 0, 2).connections, 1);
         assert_eq!(limits(3, u64::MAX, 2).connections, 3);
-        assert_eq!(limits(10_000, 1 << 20, 4).log_files, (1 << 20) - 40_000);
+        assert_eq!(limits(10_000, 1 << 20, 4).log_files, 1 << 15);
         assert_eq!(limits(10_000, 4_096, 8).preambles, 64);
         assert_eq!(limits(10_000, 0, 8).preambles, 1);
     }

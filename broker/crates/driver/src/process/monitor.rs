@@ -95,10 +95,11 @@ impl Monitor {
         self.lock().io_backend = backend.name();
     }
 
-    /// Records that the data directories have this many files, and that the logs may have `files_max` open.
+    /// Records that the process has this many open files, and may have `files_max`.
     pub(crate) fn on_file_count(&self, files: u64, files_max: u64) {
+        let files = files.min(files_max);
         self.lock().open_files_fault =
-            (files > files_max / 5 * 4).then_some(Fault::OpenFilesScarce { files, files_max });
+            (files > files_max / 10 * 9).then_some(Fault::OpenFilesScarce { files, files_max });
     }
 
     /// Evaluates now, and then periodically from a thread. Writes the cluster marker once the cluster has its first lanes.

@@ -28,8 +28,7 @@ fn more_write_groups_than_the_ring_has_room_for_all_complete() {
             spawn(async move {
                 let mut buffer = Buffer::new(4096);
                 buffer.fill(block as u8);
-                let written = file.write_at(buffer.prefix(4096), block as u64 * 4096).await;
-                assert_eq!(written.unwrap(), 4096);
+                file.write_at(&buffer, 0..4096, block as u64 * 4096).await.unwrap();
                 file.flush().await.unwrap();
             })
         };
@@ -40,8 +39,31 @@ fn more_write_groups_than_the_ring_has_room_for_all_complete() {
             assert_eq!(bytes, [block as u8; 4096]);
         }
 
-        let beyond_any_file = file.write_at(Buffer::new(4096).prefix(4096), 1 << 63).await;
+        let beyond_any_file = file.write_at(&Buffer::new(4096), 0..4096, 1 << 63).await;
         assert_eq!(beyond_any_file.unwrap_err().raw_os_error(), Some(libc::EINVAL));
+    });
+}
+
+#[test]
+fn any_range_of_a_buffer_is_written_and_read_whether_it_is_registered_or_not() {
+    on_both_executors(async || {
+        let Some(directory) = real_directory() else { return };
+        let mode = OpenMode { create: Some(0o600), ..OpenMode::default() };
+        let file = DirectFile::open(&directory.path().join("file"), mode).await.unwrap();
+
+        // The executor may register one buffer of this size. Each round reuses the index of the previous round.
+        for round in 1..4 {
+            let [mut source, target] = [(); 2].map(|()| Buffer::new(64 << 10));
+            source[8192..12_288].fill(round);
+            file.write_at(&source, 4096..12_288, 0).await.unwrap();
+            let (target, result) = file.read_at(target, 16_384..20_480, 4096).await;
+            result.unwrap();
+            assert_eq!(target[12_288..24_576], [[0; 4096], [round; 4096], [0; 4096]].concat());
+
+            let (source, result) = file.read_at(source, 0..12_288, 0).await;
+            assert_eq!(result.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+            assert_eq!(source[4096..8192], [round; 4096]);
+        }
     });
 }
 
