@@ -7,13 +7,14 @@
 use std::error::Error;
 use std::iter::successors;
 
-use corelog_base::io::bucket::{BucketError, BucketErrorKind};
+use corelog_base::io::bucket::{Answer, BucketError, BucketErrorKind};
 use object_store::RetryError;
 
 use crate::store::unavailable;
 
 const CAUSE_CHARS_MAX: usize = 300;
 const CODE_BYTES_MAX: usize = 64;
+const CONFLICT: u16 = 409;
 const RANGE_NOT_SATISFIABLE: u16 = 416;
 /// The last place in which the library looks for credentials.
 const INSTANCE_SERVICE: &str = "//169.254.169.254/";
@@ -24,12 +25,18 @@ pub fn translate(name: &str, error: &object_store::Error) -> BucketError {
     let status = request.and_then(RetryError::status);
     let code = request.and_then(RetryError::body).and_then(code_in);
 
-    let is_of_object = !matches!(code, Some("NoSuchBucket" | "ContainerNotFound"));
+    // The library goes by the status alone. But a 404 may also come from a proxy or be about the bucket, and a 409 may be
+    // about an archived blob or a concurrent write.
     match error {
-        object_store::Error::NotFound { .. } if is_of_object => {
+        object_store::Error::NotFound { .. }
+            if status.is_none() || matches!(code, Some("NoSuchKey" | "BlobNotFound")) =>
+        {
             return BucketError::new(BucketErrorKind::Missing, name, "");
         }
-        object_store::Error::AlreadyExists { .. } => {
+        object_store::Error::AlreadyExists { .. }
+            if status.is_none_or(|status| status != CONFLICT)
+                || code == Some("BlobAlreadyExists") =>
+        {
             return BucketError::new(BucketErrorKind::Exists, name, "");
         }
         _ if status.is_some_and(|status| status == RANGE_NOT_SATISFIABLE) => {
@@ -47,7 +54,13 @@ pub fn translate(name: &str, error: &object_store::Error) -> BucketError {
         cause =
             format!("the environment has no credentials, and the instance provides none: {cause}");
     }
-    unavailable(name, cause)
+
+    let answer = match status.map(|status| status.as_u16()) {
+        Some(408 | 429 | 500 | 502..=504) => Answer::Busy,
+        None if request.is_some() => Answer::None,
+        _ => Answer::Final,
+    };
+    BucketError { answer, ..unavailable(name, cause) }
 }
 
 pub fn too_short(name: &str) -> BucketError {
@@ -76,7 +89,7 @@ mod tests {
     use std::net::TcpListener;
 
     use object_store::aws::AmazonS3Builder;
-    use object_store::{ClientOptions, ObjectStoreExt};
+    use object_store::{ClientOptions, ObjectStoreExt, RetryConfig};
 
     use super::*;
 
@@ -97,6 +110,7 @@ mod tests {
             .with_endpoint(endpoint)
             .with_client_options(options)
             .with_bucket_name("company")
+            .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
             .with_skip_signature(true)
             .build()
             .unwrap();
@@ -116,9 +130,25 @@ mod tests {
     }
 
     #[test]
-    fn missing_bucket_says_nothing_about_the_object() {
-        let kind = |body| error_after("404 Not Found", body).kind;
-        assert_eq!(kind("<Code>NoSuchKey</Code>"), BucketErrorKind::Missing);
-        assert_eq!(kind("<Code>NoSuchBucket</Code>"), BucketErrorKind::Unavailable);
+    fn only_a_definite_answer_says_something_about_the_object() {
+        use BucketErrorKind::{Exists, Missing, Unavailable};
+        for (status, body, expected) in [
+            ("404 Not Found", "<Code>NoSuchKey</Code>", (Missing, Answer::Final)),
+            ("404 Not Found", "<Code>BlobNotFound</Code>", (Missing, Answer::Final)),
+            ("404 Not Found", "<Code>NoSuchBucket</Code>", (Unavailable, Answer::Final)),
+            ("404 Not Found", "<h1>No route</h1>", (Unavailable, Answer::Final)),
+            ("409 Conflict", "<Code>BlobAlreadyExists</Code>", (Exists, Answer::Final)),
+            ("409 Conflict", "<Code>BlobArchived</Code>", (Unavailable, Answer::Final)),
+            (
+                "409 Conflict",
+                "<Code>ConditionalRequestConflict</Code>",
+                (Unavailable, Answer::Final),
+            ),
+            ("429 Too Many Requests", "", (Unavailable, Answer::Busy)),
+            ("503 Slow Down", "<Code>SlowDown</Code>", (Unavailable, Answer::Busy)),
+        ] {
+            let error = error_after(status, body);
+            assert_eq!((error.kind, error.answer), expected, "{status} {body}");
+        }
     }
 }

@@ -16,6 +16,7 @@ mod directory;
 mod download;
 mod failure;
 mod location;
+mod stalls;
 mod store;
 mod worker;
 

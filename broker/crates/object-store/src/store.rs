@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_base::io::bucket::{
-    BucketDone, BucketError, BucketErrorKind, BucketRequest, BucketResult, ListedObject,
-    OBJECT_BYTES_MAX, READ_SECONDS_MAX,
+    Answer, BucketDone, BucketError, BucketErrorKind, BucketRequest, BucketResult, ListedObject,
+    OBJECT_BYTES_MAX,
 };
 use futures_util::{StreamExt, stream};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Key;
 use object_store::{
@@ -25,8 +26,9 @@ use object_store::{
 use crate::directory;
 use crate::failure::{too_short, translate};
 use crate::location::{Location, Service};
+use crate::stalls::Patience;
 
-/// Retries stop well before the read timeout, so that the caller gets the store's actual error instead of a timeout.
+/// Retries last a few seconds, because a client may be waiting. Callers that can wait longer retry by themselves.
 const RETRIES: RetryConfig = RetryConfig {
     backoff: BackoffConfig {
         init_backoff: Duration::from_millis(50),
@@ -34,17 +36,23 @@ const RETRIES: RetryConfig = RetryConfig {
         base: 3.0,
     },
     max_retries: 5,
-    retry_timeout: Duration::from_secs(READ_SECONDS_MAX / 3),
+    // Long enough to retry a connection attempt that has timed out, which takes 5 s.
+    retry_timeout: Duration::from_secs(7),
 };
 
 /// How long an idle connection is kept. By default the library keeps an idle connection and its buffers for 90 s, but
 /// S3 closes the connection after about 20 s anyway.
 const IDLE_TIMEOUT: &str = "15s";
 
+/// How often a deletion is tried. S3 reports a temporary fault for a single key inside a successful response, which the
+/// library does not retry.
+const DELETIONS_MAX: usize = 3;
+
 /// The bucket at one URL.
-#[derive(Debug)]
 pub struct Store {
     objects: Box<dyn ObjectStore>,
+    /// `None` for a directory, which is listed at once.
+    pages: Option<Box<dyn PaginatedListStore>>,
     location: Location,
 }
 
@@ -55,8 +63,9 @@ impl Store {
         let location = Location::parse(url).map_err(|error| error.to_string())?;
         location.check_apart_from(data_directories).map_err(|error| error.to_string())?;
 
-        let objects = connect(&location.service).map_err(|error| translate("", &error).cause)?;
-        Ok(Self { objects, location })
+        let (objects, pages) =
+            connect(&location.service).map_err(|error| translate("", &error).cause)?;
+        Ok(Self { objects, pages, location })
     }
 
     pub async fn execute(&self, request: BucketRequest) -> BucketResult {
@@ -70,8 +79,17 @@ impl Store {
             BucketRequest::Get { name, range } => {
                 self.get(&name, range).await.map(BucketDone::Read)
             }
-            BucketRequest::List { folder } => self.list(&folder).await.map(BucketDone::Listed),
-            BucketRequest::Delete { names } => self.delete(&names).await.map(|()| BucketDone::Done),
+            BucketRequest::List { folder, page } => self.list(&folder, page).await,
+            BucketRequest::Delete { names } => {
+                let mut result = self.delete(&names).await;
+                for _ in 1..DELETIONS_MAX {
+                    if result.as_ref().is_err_and(|error| error.answer == Answer::Final) {
+                        tokio::time::sleep(RETRIES.backoff.init_backoff).await;
+                        result = self.delete(&names).await;
+                    }
+                }
+                result.map(|()| BucketDone::Done)
+            }
         }
     }
 
@@ -138,9 +156,18 @@ impl Store {
         error
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<ListedObject>, BucketError> {
-        let listed = self.objects.list_with_delimiter(Some(&self.key(folder)?)).await;
-        let listed = listed.map_err(|error| about_bucket(folder, &error))?;
+    async fn list(&self, folder: &str, page: Option<Box<str>>) -> BucketResult {
+        let key = self.key(folder)?;
+        let listed = match &self.pages {
+            Some(pages) => {
+                let (delimiter, page_token) = (Some("/".into()), page.map(String::from));
+                let options = PaginatedListOptions { delimiter, page_token, ..Default::default() };
+                let listed = pages.list_paginated(Some(&format!("{key}/")), options).await;
+                listed.map(|listed| (listed.result, listed.page_token))
+            }
+            None => self.objects.list_with_delimiter(Some(&key)).await.map(|listed| (listed, None)),
+        };
+        let (listed, next_page) = listed.map_err(|error| about_bucket(folder, &error))?;
 
         let objects = listed.objects.into_iter().filter_map(|object| {
             let written_at = object.last_modified.timestamp_millis();
@@ -154,7 +181,9 @@ impl Store {
             let name = format!("{}/", prefix.filename()?).into();
             Some(ListedObject { name, bytes: 0, written_at: 0 })
         });
-        Ok(objects.chain(folders).collect())
+        // Azure ends a listing with an empty token.
+        let next_page = next_page.filter(|token| !token.is_empty()).map(Into::into);
+        Ok(BucketDone::Listed { objects: objects.chain(folders).collect(), next_page })
     }
 
     async fn delete(&self, names: &[Box<str>]) -> Result<(), BucketError> {
@@ -199,7 +228,13 @@ impl Store {
     }
 }
 
-fn connect(service: &Service) -> object_store::Result<Box<dyn ObjectStore>> {
+type Connection = (Box<dyn ObjectStore>, Option<Box<dyn PaginatedListStore>>);
+
+fn connect(service: &Service) -> object_store::Result<Connection> {
+    fn paged(store: impl ObjectStore + PaginatedListStore + Clone) -> Connection {
+        (Box::new(store.clone()), Some(Box::new(store)))
+    }
+
     Ok(match service {
         Service::S3(name) => {
             let mut builder =
@@ -220,7 +255,7 @@ fn connect(service: &Service) -> object_store::Result<Box<dyn ObjectStore>> {
                 builder = builder
                     .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp), "true");
             }
-            Box::new(builder.build()?)
+            paged(builder.with_http_connector(Patience::DEFAULT).build()?)
         }
         Service::Google(name) => {
             let mut builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(name);
@@ -228,7 +263,7 @@ fn connect(service: &Service) -> object_store::Result<Box<dyn ObjectStore>> {
             if builder.get_config_value(&idle_timeout).is_none() {
                 builder = builder.with_config(idle_timeout, IDLE_TIMEOUT);
             }
-            Box::new(builder.with_retry(RETRIES).build()?)
+            paged(builder.with_retry(RETRIES).with_http_connector(Patience::DEFAULT).build()?)
         }
         Service::Azure(name) => {
             let mut builder = MicrosoftAzureBuilder::from_env().with_container_name(name);
@@ -236,9 +271,9 @@ fn connect(service: &Service) -> object_store::Result<Box<dyn ObjectStore>> {
             if builder.get_config_value(&idle_timeout).is_none() {
                 builder = builder.with_config(idle_timeout, IDLE_TIMEOUT);
             }
-            Box::new(builder.with_retry(RETRIES).build()?)
+            paged(builder.with_retry(RETRIES).with_http_connector(Patience::DEFAULT).build()?)
         }
-        Service::Directory(_) => Box::new(LocalFileSystem::new().with_fsync(true)),
+        Service::Directory(_) => (Box::new(LocalFileSystem::new().with_fsync(true)), None),
     })
 }
 

@@ -11,6 +11,7 @@ use corelog_base::io::bucket::{
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
+use crate::Location;
 use crate::store::{Store, unavailable};
 
 /// Limits on requests in flight. Each kind has its own limit, so that a read never waits for an upload or a sweep.
@@ -153,7 +154,8 @@ impl Shared {
         }
     }
 
-    /// Executes one request with a timeout. The timeout includes the time spent waiting for the concurrency limit.
+    /// Executes one request. A directory shows no progress, so a request to one has a timeout as a whole, which includes
+    /// the time spent waiting for the concurrency limit.
     async fn execute(&self, url: Arc<str>, request: BucketRequest) -> BucketResult {
         let (turns, seconds) = match request {
             BucketRequest::Get { .. } => (&self.reads, READ_SECONDS_MAX),
@@ -166,11 +168,15 @@ impl Shared {
         };
         let name = request.name().to_owned();
 
+        let is_directory = Location::parse(&url).is_ok_and(|it| it.directory().is_some());
         let work = async {
             let _turn = turns.acquire().await;
             let store = self.store(url).await.map_err(|cause| unavailable(&name, cause))?;
             store.execute(request).await
         };
+        if !is_directory {
+            return work.await;
+        }
         let result = tokio::time::timeout(Duration::from_secs(seconds), work).await;
         result.unwrap_or_else(|_| Err(unavailable(&name, format!("no answer within {seconds} s"))))
     }

@@ -231,9 +231,28 @@ impl Bucket {
     }
 
     pub(crate) async fn list(&self, folder: &str) -> Result<Vec<ListedObject>, BucketError> {
-        match self.call(BucketRequest::List { folder: folder.into() }).await? {
-            BucketDone::Listed(objects) => Ok(objects),
-            _ => Err(BucketError::damaged(folder)),
+        let mut objects = Vec::new();
+        self.list_pages(folder, |page| objects.extend(page)).await?;
+        Ok(objects)
+    }
+
+    /// Lists a folder that may have millions of objects.
+    pub(crate) async fn list_pages(
+        &self,
+        folder: &str,
+        mut on_page: impl FnMut(Vec<ListedObject>),
+    ) -> Result<(), BucketError> {
+        let mut page = None;
+        loop {
+            let done = self.call(BucketRequest::List { folder: folder.into(), page }).await?;
+            let BucketDone::Listed { objects, next_page } = done else {
+                return Err(BucketError::damaged(folder));
+            };
+            on_page(objects);
+            page = next_page;
+            if page.is_none() {
+                return Ok(());
+            }
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use corelog_base::bit_flip;
-use corelog_base::io::bucket::{BucketError, BucketErrorKind};
+use corelog_base::io::bucket::{BucketError, BucketErrorKind, ListedObject};
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 
 use crate::{Bucket, LaneFolder, ObjectId, ObjectKind, ObjectRef, names};
@@ -27,10 +27,12 @@ pub struct IntactEntry<'a> {
 
 impl Listing {
     pub async fn load(bucket: &Bucket, folder: LaneFolder) -> Result<Self, BucketError> {
-        let listed = bucket.list(&folder.path()).await?;
-        let sizes =
-            listed.iter().filter_map(|object| Some((names::parse(&object.name)?, object.bytes)));
-        Ok(Self(sizes.collect()))
+        let size_of = |object: ListedObject| Some((names::parse(&object.name)?, object.bytes));
+        let mut sizes = BTreeMap::new();
+        bucket
+            .list_pages(&folder.path(), |page| sizes.extend(page.into_iter().filter_map(size_of)))
+            .await?;
+        Ok(Self(sizes))
     }
 
     pub fn has(&self, object: ObjectRef, kind: ObjectKind) -> bool {

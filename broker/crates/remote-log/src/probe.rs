@@ -31,8 +31,13 @@ impl Probe {
         let wrong = |cause: &str| Err(BucketError::new(BucketErrorKind::Unavailable, &name, cause));
 
         bucket.create_or_compare(&name, content.clone()).await?;
-        if bucket.create(&name, Bytes::from_static(b"second")).await.is_ok() {
-            return wrong("the store ignores the condition `If-None-Match`, which claims need");
+        match bucket.create(&name, Bytes::from_static(b"second")).await {
+            Ok(()) => {
+                return wrong("the store ignores the condition `If-None-Match`, which claims need");
+            }
+            // A store that ignores the condition may still refuse a second write, for example to limit its rate.
+            Err(error) if error.kind != BucketErrorKind::Exists => return Err(error),
+            Err(_) => {}
         }
         if bucket.get(&name, Some(1..5)).await? != content[1..5] {
             return wrong("the store returned different bytes from those written");
@@ -42,6 +47,17 @@ impl Probe {
         let listed = bucket.list(folder).await?;
         if listed.iter().any(|object| name.ends_with(&format!("/{}", object.name))) {
             return wrong("the store still lists the object after its deletion");
+        }
+
+        // A repair must be able to tell that an object is gone. S3 hides that from a user who may not list the bucket.
+        if let Err(error) = bucket.get(&name, None).await
+            && error.kind != BucketErrorKind::Missing
+        {
+            let advice = "on S3, allow `s3:ListBucket` without a condition";
+            return wrong(&format!(
+                "a deleted object is not reported as missing ({}): {advice}",
+                error.cause
+            ));
         }
 
         bucket.put(&format!("{folder}/{broker}"), vec![content]).await

@@ -18,9 +18,10 @@ use corelog_broker::fatal::FatalReason;
 use corelog_broker::init::{KEY_FILE, PROFILE_FILE};
 use corelog_broker::{Broker, LocalCluster, Shutdown, StartError, StopRequest, StopSignal};
 use corelog_driver::log_queue;
+use corelog_protocol::text_file;
 use sd_notify::NotifyState;
 use tracing::field::Field;
-use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::{Context, Layer};
 use tracing_subscriber::prelude::*;
 
@@ -137,6 +138,15 @@ fn main() {
     corelog_manual::write_if_asked(Arguments::command);
     let arguments = Arguments::parse();
     if let Some(tool) = &arguments.tool {
+        // A tool prints its own results, apart from the progress of its bucket requests.
+        let lines =
+            tracing_subscriber::fmt::layer().without_time().with_level(false).with_target(false);
+        let progress =
+            Targets::new().with_target("corelog_driver::disk::bucket_runner", LevelFilter::INFO);
+        tracing_subscriber::registry()
+            .with(progress)
+            .with(lines.with_writer(std::io::stderr))
+            .init();
         exit(tool.run().unwrap_or_else(|error| refuse(&error)));
     }
     if arguments.print_config {
@@ -248,16 +258,12 @@ fn reload_keys<'a>(brokers: impl IntoIterator<Item = &'a Broker>) {
     }
 }
 
-/// Drops two harmless glommio messages. Also drops all messages from the bucket client, because that client logs every
+/// Drops a harmless glommio message. Also drops all messages from the bucket client, because that client logs every
 /// retry with its URL.
 struct HideLibraryNoise;
 
-const GLOMMIO_NOISE: [&str; 2] = [
-    // The probe for polled I/O can fail on a device with 4 KiB sectors. glommio then uses interrupts, as on most disks.
-    "got unexpected error when probing iopoll support",
-    // glommio would log five such lines for each shard. The broker has its own warning about locked memory.
-    "Error: registering buffers",
-];
+/// glommio would log five such lines for each shard. The broker has its own warning about locked memory.
+const GLOMMIO_NOISE: &str = "Error: registering buffers";
 
 impl<S: tracing::Subscriber> Layer<S> for HideLibraryNoise {
     fn event_enabled(&self, event: &tracing::Event<'_>, _: Context<'_, S>) -> bool {
@@ -265,8 +271,7 @@ impl<S: tracing::Subscriber> Layer<S> for HideLibraryNoise {
         if !is_noise && *event.metadata().level() <= tracing::Level::WARN {
             event.record(&mut |field: &Field, value: &dyn std::fmt::Debug| {
                 if field.name() == "message" {
-                    let message = format!("{value:?}");
-                    is_noise = GLOMMIO_NOISE.iter().any(|start| message.starts_with(start));
+                    is_noise = format!("{value:?}").starts_with(GLOMMIO_NOISE);
                 }
             });
         }
@@ -364,14 +369,16 @@ fn run_local_cluster(
 }
 
 fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
-    let read = |file: &Option<PathBuf>, kind: &str| match file {
+    let read = |file: &Option<PathBuf>, kind: &str| {
+        match file {
         None => Ok(String::new()),
-        Some(path) => std::fs::read_to_string(path).map_err(|error| {
+        Some(path) => text_file::read(path).map_err(|error| {
             ConfigError(format!(
-                "Cannot read the {kind} {} ({error}): check the path and its permissions.",
+                "Cannot read the {kind} {} ({error}): check the path, its permissions and its encoding.",
                 path.display()
             ))
         }),
+    }
     };
     let text = read(&arguments.config, "configuration")?;
     let layout = read(&arguments.layout, "layout")?;
@@ -462,7 +469,6 @@ mod tests {
         let lines = tracing_subscriber::fmt::layer().with_writer(file.reopen().unwrap());
         let subscriber = tracing_subscriber::registry().with(HideLibraryNoise).with(lines);
         tracing::subscriber::with_default(subscriber, || {
-            tracing::error!("got unexpected error when probing iopoll support for file {:?}", "a");
             tracing::warn!("Error: registering buffers in the main ring");
             tracing::info!(target: "object_store::client::retry", "backing off");
             tracing::error!("the disk has failed");

@@ -14,6 +14,9 @@ use corelog_base::io::bucket::{
 use corelog_base::io::time::Wall;
 use corelog_remote_log::{Bucket, PendingRequest};
 
+/// Far fewer than in a real store, so that short runs have listings of several pages.
+const PAGE_OBJECTS: usize = 32;
+
 /// The URL that tests attach. All URLs refer to the same objects.
 pub const BUCKET_URL: &str = "s3://simulated/corelog";
 
@@ -61,7 +64,15 @@ impl SimBucket {
                 }
                 return Ok(BucketDone::Read(content.slice(range)));
             }
-            BucketRequest::List { folder } => return Ok(BucketDone::Listed(list(objects, folder))),
+            BucketRequest::List { folder, page } => {
+                let mut objects = list(objects, folder);
+                objects.retain(|object| page.as_ref().is_none_or(|last| object.name > *last));
+                objects.sort_by(|one, other| one.name.cmp(&other.name));
+                let next_page =
+                    (objects.len() > PAGE_OBJECTS).then(|| objects[PAGE_OBJECTS - 1].name.clone());
+                objects.truncate(PAGE_OBJECTS);
+                return Ok(BucketDone::Listed { objects, next_page });
+            }
             BucketRequest::Delete { names } => objects.retain(|name, _| !names.contains(name)),
         }
         Ok(BucketDone::Done)

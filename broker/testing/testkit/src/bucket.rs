@@ -77,17 +77,23 @@ fn check_lists_and_deletions(execute: &mut impl FnMut(BucketRequest) -> BucketRe
 }
 
 /// The sorted names in a folder, with their sizes.
-fn list(
+/// The sorted names and sizes from all pages of a listing.
+pub fn list(
     execute: &mut impl FnMut(BucketRequest) -> BucketResult,
     folder: &str,
 ) -> Vec<(Box<str>, u64)> {
-    let Ok(BucketDone::Listed(listed)) = execute(BucketRequest::List { folder: folder.into() })
-    else {
-        panic!("{folder} cannot be listed");
-    };
-
-    let mut objects: Vec<_> =
-        listed.into_iter().map(|object| (object.name, object.bytes)).collect();
+    let (mut objects, mut page) = (Vec::new(), None);
+    loop {
+        let done = execute(BucketRequest::List { folder: folder.into(), page });
+        let Ok(BucketDone::Listed { objects: listed, next_page }) = done else {
+            panic!("{folder} cannot be listed");
+        };
+        objects.extend(listed.into_iter().map(|object| (object.name, object.bytes)));
+        page = next_page;
+        if page.is_none() {
+            break;
+        }
+    }
     objects.sort();
     objects
 }

@@ -1,7 +1,7 @@
 //! Requests from a shard to the bucket (an object store), and their results. This module only defines the types.
 //!
-//! Every request completes exactly once, within [`REQUEST_SECONDS_MAX`]. A failed request may still have taken effect, or
-//! may take effect later.
+//! Every request completes exactly once. It times out only if it makes no progress. A failed request may still have taken
+//! effect, or may take effect later.
 
 use std::fmt;
 use std::ops::Range;
@@ -10,9 +10,9 @@ use bytes::Bytes;
 
 use crate::codec::fields;
 
-/// Timeout for a request, including all its retries.
+/// The longest time for which a request waits without progress.
 pub const REQUEST_SECONDS_MAX: u64 = 60;
-/// Timeout for a read. It is shorter because a client is waiting, and Kafka clients time out after 30 s.
+/// The same for a read. It is shorter because a client is waiting, and Kafka clients time out after 30 s.
 pub const READ_SECONDS_MAX: u64 = 10;
 /// Largest object that is written or read, in bytes.
 pub const OBJECT_BYTES_MAX: u32 = 128 << 20;
@@ -27,7 +27,8 @@ pub enum BucketRequest {
     /// Reads a range of an object, or all of it.
     Get { name: Box<str>, range: Option<Range<u32>> },
     /// Lists the objects and subfolders directly in a folder, in any order. A folder that does not exist is empty.
-    List { folder: Box<str> },
+    /// `page` is `None` at first, and then the `next_page` of the previous result.
+    List { folder: Box<str>, page: Option<Box<str>> },
     /// Deletes objects. A missing object is not an error.
     Delete { names: Vec<Box<str>> },
 }
@@ -36,7 +37,7 @@ pub enum BucketRequest {
 pub enum BucketDone {
     Done,
     Read(Bytes),
-    Listed(Vec<ListedObject>),
+    Listed { objects: Vec<ListedObject>, next_page: Option<Box<str>> },
 }
 
 pub type BucketResult = Result<BucketDone, BucketError>;
@@ -57,6 +58,17 @@ pub struct BucketError {
     pub name: Box<str>,
     /// One line for the operator, without credentials. May be empty.
     pub cause: Box<str>,
+    pub answer: Answer,
+}
+
+/// How the store has answered a failed request, which tells whether waiting can help.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Answer {
+    Final,
+    /// The store is throttling requests, or has a temporary fault.
+    Busy,
+    /// The store is unreachable, or the endpoint is wrong.
+    None,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -101,7 +113,7 @@ impl BucketRequest {
     pub fn name(&self) -> &str {
         match self {
             Self::Put { name, .. } | Self::Create { name, .. } | Self::Get { name, .. } => name,
-            Self::List { folder } => folder,
+            Self::List { folder, .. } => folder,
             Self::Delete { names } => names.first().map_or("", |name| name),
         }
     }
@@ -109,7 +121,7 @@ impl BucketRequest {
 
 impl BucketError {
     pub fn new(kind: BucketErrorKind, name: &str, cause: impl fmt::Display) -> Self {
-        Self { kind, name: name.into(), cause: cause.to_string().into() }
+        Self { kind, name: name.into(), cause: cause.to_string().into(), answer: Answer::Final }
     }
 
     pub fn damaged(name: &str) -> Self {
@@ -139,7 +151,7 @@ impl fmt::Debug for BucketRequest {
             Self::Put { name, .. } => write!(f, "Put {name}"),
             Self::Create { name, .. } => write!(f, "Create {name}"),
             Self::Get { name, range } => write!(f, "Get {name} {range:?}"),
-            Self::List { folder } => write!(f, "List {folder}"),
+            Self::List { folder, .. } => write!(f, "List {folder}"),
             Self::Delete { names } => write!(f, "Delete {names:?}"),
         }
     }
@@ -150,7 +162,7 @@ impl fmt::Debug for BucketDone {
         match self {
             Self::Done => write!(f, "Done"),
             Self::Read(bytes) => write!(f, "Read {} bytes", bytes.len()),
-            Self::Listed(objects) => write!(f, "Listed {} objects", objects.len()),
+            Self::Listed { objects, .. } => write!(f, "Listed {} objects", objects.len()),
         }
     }
 }

@@ -3,6 +3,7 @@
 //! A request waits in `requests` until `workers` executes it. `directories` and `identity` check the directories at
 //! startup. `inspect` and `recover` work on a stopped broker's files, and `restore` creates those files from a bucket.
 
+pub(crate) mod bucket_runner;
 pub(crate) mod delays;
 pub(crate) mod devices;
 pub(crate) mod directories;

@@ -33,6 +33,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use corelog_controller::State;
+use corelog_protocol::command;
 use corelog_protocol::ids::ClusterId;
 use corelog_remote_log::Bucket;
 use corelog_restore::{Mended, OffsetJumps, newest_point};
@@ -123,7 +124,7 @@ impl Recovery {
         };
 
         let bucket = Bucket::new(0);
-        let point = super::restore::run(&bucket, newest_point(&bucket, url))
+        let point = super::bucket_runner::run(&bucket, newest_point(&bucket, url))
             .map_err(|error| unknown(format!("it cannot be read ({error})")))?
             .ok_or_else(|| unknown("it shows no usable restore point".into()))?;
 
@@ -144,11 +145,12 @@ impl Recovery {
         let age_seconds = super::restore::wall_now().0.saturating_sub(point.time.0) / 1_000;
         Err(ConfigError(format!(
             "The bucket has more than these disks, in restore point {} from {age_seconds} s ago:\n{}\n\
-             Nothing was changed. Run `corelogd restore {url} --take-over --data NEW_DIRECTORY` instead.\n\
+             Nothing was changed. Run {command} instead.\n\
              Keep these disks, since they may have records from after that point. To read those, or to continue \
              without the bucket's records, add --ignore-bucket.",
             point.id,
-            shortfalls.join("\n")
+            shortfalls.join("\n"),
+            command = command!("corelogd restore {} --take-over --data NEW_DIRECTORY", url)
         )))
     }
 

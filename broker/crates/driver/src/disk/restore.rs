@@ -8,21 +8,21 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
-use corelog_base::io::bucket::{BucketErrorKind, BucketResult};
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Wall;
-use corelog_object_store::{Location, Worker};
+use corelog_object_store::Location;
 use corelog_protocol::ids::{ClusterId, Incarnation, Offset, TopicId};
 use corelog_protocol::message::DISKS_MAX;
+use corelog_remote_log::Bucket;
 use corelog_remote_log::point::{self, ListedPoint};
-use corelog_remote_log::{Bucket, PendingRequest};
 use corelog_restore::{
     Mode, Output, PointChoice, Progress, Request, RestoreError, Restored, RestoredFile,
     describe_defects,
 };
 
+use super::bucket_runner::run;
 use super::directories::holds_data_lanes;
 use super::identity::{self, Identity, Origin, STANDALONE};
 use super::ownership;
@@ -35,11 +35,6 @@ use crate::process::start_error::StartError;
 pub const UNFINISHED_FILE: &str = "restore.unfinished";
 /// A report for the operator. It lists every partition's end and all losses. No broker reads this file.
 pub const REPORT_FILE: &str = "restore.report";
-
-/// How many times a failed bucket request is retried. A restore issues many requests, and must not have to start over
-/// because one of them failed.
-const RETRIES_MAX: usize = 2;
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The operator's options for a restore. [`Request`] explains them.
 #[derive(Clone, Debug)]
@@ -166,31 +161,6 @@ pub(crate) fn wall_now() -> Wall {
 fn check_url(url: &str, directories: &[PathBuf]) -> Result<(), ConfigError> {
     let checked = Location::parse(url).and_then(|location| location.check_apart_from(directories));
     checked.map_err(|error| ConfigError(format!("Cannot use the bucket: {error}.")))
-}
-
-/// Runs a bucket operation to completion.
-pub(crate) fn run<T>(bucket: &Bucket, work: impl Future<Output = T>) -> T {
-    let worker = Worker::new(Vec::new(), || {});
-    let copy = |pending: &PendingRequest| (pending.url.clone(), pending.request.clone());
-    let has_failed = |result: &BucketResult| {
-        result.as_ref().is_err_and(|error| error.kind == BucketErrorKind::Unavailable)
-    };
-
-    bucket.run(work, |requests| {
-        let mut results = worker.execute_all(requests.iter().map(copy));
-        for _ in 0..RETRIES_MAX {
-            let failed: Vec<usize> =
-                (0..results.len()).filter(|at| has_failed(&results[*at])).collect();
-            if failed.is_empty() {
-                break;
-            }
-
-            std::thread::sleep(RETRY_PAUSE);
-            let repeated = worker.execute_all(failed.iter().map(|at| copy(&requests[*at])));
-            failed.into_iter().zip(repeated).for_each(|(at, result)| results[at] = result);
-        }
-        results
-    })
 }
 
 /// Marks the directories as unfinished, and removes the files left by an earlier attempt.

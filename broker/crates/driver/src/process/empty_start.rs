@@ -20,8 +20,8 @@ use corelog_restore::{Mode, PointChoice, Progress};
 
 use super::start::check_mounted;
 use crate::config::{Config, ConfigError};
-use crate::disk::identity;
 use crate::disk::restore::{self, Restore};
+use crate::disk::{bucket_runner, identity};
 use crate::{Driver, StartError};
 
 /// How often a waiting broker checks whether all brokers are empty, and how often it checks the bucket.
@@ -180,7 +180,7 @@ fn configured_restore(config: &Config) -> Result<Restore, ConfigError> {
 fn has_newest_claim(restore: &Restore) -> Result<bool, StartError> {
     let bucket = Bucket::new(0).at(&restore.url);
     let newest = async { claim::find(&bucket, claim::newest_generation(&bucket).await?).await };
-    let newest = restore::run(&bucket, newest).map_err(|error| StartError::Runtime {
+    let newest = bucket_runner::run(&bucket, newest).map_err(|error| StartError::Runtime {
         sentence: format!("Cannot resume the restore from {}: {error}.", restore.url),
     })?;
     Ok(newest.is_some_and(|claim| Some(claim.owner) == restore.cluster))
@@ -197,7 +197,8 @@ fn check_bucket(config: &Config) -> Result<Result<EmptyStart, Obstacle>, ConfigE
 
     let cluster = config.cluster.cluster_id()?.map(ClusterId);
     let bucket = Bucket::new(0).at(&config.bucket.url);
-    let checked = restore::run(&bucket, examine(&bucket, config, cluster, restore::wall_now()));
+    let checked =
+        bucket_runner::run(&bucket, examine(&bucket, config, cluster, restore::wall_now()));
     let url = config.bucket.url.clone();
     Ok(checked.unwrap_or_else(|error| Err(Obstacle::Unreadable { url, error })))
 }

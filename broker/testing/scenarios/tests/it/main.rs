@@ -2,6 +2,7 @@
 //! sources.
 
 mod corpora;
+mod printed_commands;
 mod purity;
 mod redo_journal;
 mod seeds;

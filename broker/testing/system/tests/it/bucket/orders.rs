@@ -4,7 +4,7 @@ use std::env;
 use std::process::Command;
 
 use anyhow::Result;
-use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketRequest};
+use corelog_base::io::bucket::{BucketErrorKind, BucketRequest};
 use corelog_object_store::Worker;
 use corelog_rig::brokers::withhold_variables;
 use corelog_rig::os;
@@ -41,14 +41,15 @@ fn check_store(url: &str) {
     // S3 lists or deletes up to 1,000 objects per request.
     let names: Vec<Box<str>> = (0..1_010).map(|at| format!("many/{at}").into()).collect();
     let put = |name: &str| BucketRequest::Put { name: name.into(), parts: vec!["records".into()] };
-    let list = || execute(url, BucketRequest::List { folder: "many".into() });
+    let list = || corelog_testkit::bucket::list(&mut |order| execute(url, order), "many");
     worker.execute_all(names.iter().map(|name| (url.into(), put(name))));
-    assert!(matches!(list(), Ok(BucketDone::Listed(objects)) if objects.len() == names.len()));
+    assert_eq!(list().len(), names.len());
     execute(url, BucketRequest::Delete { names }).unwrap();
-    assert_eq!(list(), Ok(BucketDone::Listed(Vec::new())));
+    assert_eq!(list(), []);
 
     let get = BucketRequest::Get { name: "claims/1".into(), range: None };
-    for order in [put("claims/1"), get, BucketRequest::List { folder: "claims".into() }] {
+    for order in [put("claims/1"), get, BucketRequest::List { folder: "claims".into(), page: None }]
+    {
         let error = execute("s3://corelog-has-no-such-bucket", order).unwrap_err();
         assert_eq!(error.kind, BucketErrorKind::Unavailable);
     }

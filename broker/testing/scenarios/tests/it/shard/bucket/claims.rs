@@ -50,6 +50,26 @@ fn attachment_names_the_broker_that_cannot_delete_or_that_sees_another_bucket() 
     }
 }
 
+#[test]
+fn attachment_needs_definite_answers_about_an_existing_and_a_missing_object() {
+    for is_about_existing in [true, false] {
+        let mut scene = Scene::new();
+        let bucket = scene.bucket();
+        scene.set_bucket_fault(move |request| {
+            let exists = bucket.content(request.name()).is_some();
+            let is_hit = match request {
+                BucketRequest::Create { .. } => is_about_existing && exists,
+                BucketRequest::Get { .. } => !is_about_existing && !exists,
+                _ => false,
+            };
+            (is_hit && request.name().starts_with("probes/")).then(|| unavailable(request))
+        });
+
+        let reason = scene.attach(&attachment()).unwrap_err();
+        assert_eq!(reason.contains("s3:ListBucket"), !is_about_existing, "{reason}");
+    }
+}
+
 /// In `object_store` 852 and 829, a successful conditional PUT reported an error.
 #[test]
 fn claim_and_point_count_although_their_answers_are_lost_or_wrong() {
@@ -59,6 +79,11 @@ fn claim_and_point_count_although_their_answers_are_lost_or_wrong() {
         scene.set_bucket_fault(move |request| {
             matches!(request, BucketRequest::Create { .. }).then(|| {
                 _ = bucket.execute(request, Wall(0));
+                // The test of the store needs a definite answer to its second write.
+                let is_refused = bucket.content(request.name()).is_some_and(|stored| {
+                    matches!(request, BucketRequest::Create { content, .. } if *content != stored)
+                });
+                let kind = if is_refused { BucketErrorKind::Exists } else { kind };
                 Err(BucketError::new(kind, request.name(), ""))
             })
         });

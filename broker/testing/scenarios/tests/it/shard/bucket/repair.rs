@@ -174,7 +174,7 @@ fn passing_wrong_answers_of_the_store_are_no_loss() {
     let answers: [fn(&BucketRequest) -> _; 3] = [
         |request| {
             matches!(request, BucketRequest::List { .. })
-                .then(|| Ok(BucketDone::Listed(Vec::new())))
+                .then(|| Ok(BucketDone::Listed { objects: Vec::new(), next_page: None }))
         },
         |request| {
             let is_hit =
@@ -183,7 +183,9 @@ fn passing_wrong_answers_of_the_store_are_no_loss() {
         },
         |request| match request {
             BucketRequest::Get { .. } => Some(Ok(BucketDone::Read("<h1>Maintenance</h1>".into()))),
-            BucketRequest::List { .. } => Some(Ok(BucketDone::Listed(Vec::new()))),
+            BucketRequest::List { .. } => {
+                Some(Ok(BucketDone::Listed { objects: Vec::new(), next_page: None }))
+            }
             _ => Some(Ok(BucketDone::Done)),
         },
     ];
