@@ -85,8 +85,8 @@ impl KafkaReaders {
         let is_at_bound = |end: &Offset| wanted.offset <= bounds.log_start || wanted.offset >= *end;
         if self.awaiting_fetch.get(&reader).is_some_and(is_at_bound) {
             self.awaiting_fetch.remove(&reader);
-            self.add_start(reader, bounds.log_start);
             self.add_start(reader, wanted.offset);
+            self.add_start(reader, bounds.log_start);
         }
     }
 

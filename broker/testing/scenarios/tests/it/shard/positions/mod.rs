@@ -343,6 +343,10 @@ fn reader_of_the_account_at_the_end_does_not_hide_a_loss() {
     assert_eq!(scene.ask_bound(index, EARLIEST), 10);
     scene.fetch(index, 1_000).unwrap();
     scene.fetch(index, 10).unwrap();
+    for _ in 0..3 {
+        scene.produce(index, 1);
+        scene.reset(index, LATEST);
+    }
     assert_eq!(scene.commit(index, 500), NONE);
     assert_eq!(scene.misses(index), (5, 0, 0));
 }
