@@ -79,8 +79,7 @@ impl Recovery {
     /// if all survivors are on this host.
     ///
     /// # Errors
-    /// If the surveys omit a survivor on this host, are stale, or are not all from the same cluster. Also if the
-    /// recovery would discard readable records, unless the operator accepts that.
+    /// If the surveys omit a survivor on this host, are stale, or are not all from the same cluster.
     pub fn prepare(mut survivors: Survivors, mut surveys: Vec<Survey>) -> Result<Self, StartError> {
         if surveys.is_empty() {
             survivors.check_none_is_left_out()?;
@@ -88,7 +87,7 @@ impl Recovery {
         } else {
             survivors.adopt(&surveys)?;
         }
-        let plan = Plan::new(surveys, survivors.iter().any(|it| it.accepts_lost_files))?;
+        let plan = Plan::new(surveys)?;
         Ok(Self { survivors, jumps: OffsetJumps::new(plan.metadata(), 1), plan })
     }
 
@@ -178,8 +177,10 @@ impl Recovery {
     /// Converts the directories on this host to the new cluster. Can be rerun after a crash.
     ///
     /// # Errors
-    /// If a file cannot be written.
+    /// If a file cannot be written, or if readable records would be discarded without the operator's consent.
     pub fn carry_out(self) -> Result<Mended, StartError> {
+        self.plan.check_discards(self.survivors.iter().any(|it| it.accepts_lost_files))?;
+
         // Store the surveys first. Converting a broker destroys metadata that the plan is based on, so a rerun after a
         // crash needs the stored surveys to compute the same plan.
         for survivor in self.survivors.iter() {

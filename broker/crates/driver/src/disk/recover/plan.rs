@@ -45,7 +45,7 @@ struct Choice {
 }
 
 impl Plan {
-    pub fn new(mut surveys: Vec<Survey>, accepts_loss: bool) -> Result<Self, ConfigError> {
+    pub fn new(mut surveys: Vec<Survey>) -> Result<Self, ConfigError> {
         surveys.sort_by_key(|survey| (survey.number, survey.incarnation.0));
         for (one, next) in surveys.iter().zip(surveys.iter().skip(1)) {
             let (first, second) = (one.number, next.number);
@@ -94,10 +94,13 @@ impl Plan {
             let route = Route { source: source.lane, target, partitions: vec![partition] };
             metadata.switch_lanes(&route, copy.map(|copy| copy.position.epoch).unwrap_or_default());
         }
+        Ok(Self { surveys, choices, metadata, known_partition_end, moved })
+    }
 
-        let plan = Self { surveys, choices, metadata, known_partition_end, moved };
-        match plan.discards() {
-            lines if lines.is_empty() || accepts_loss => Ok(plan),
+    /// Fails if the plan discards readable records, unless the operator accepts that.
+    pub fn check_discards(&self, accepts_loss: bool) -> Result<(), ConfigError> {
+        match self.discards() {
+            lines if lines.is_empty() || accepts_loss => Ok(()),
             lines => {
                 Err(ConfigError(lines + "Nothing was changed. To proceed, add --accept-loss."))
             }
@@ -348,14 +351,14 @@ mod tests {
         let second = survey(2, &[(1, 3, 90), (2, 3, 10)]);
         let mut fifth = survey(5, &[(1, 4, 50), (2, 3, 9), (3, 1, 1)]);
         fifth.metadata.apply(&Command::Upgrade { version: 2 });
-        let plan = Plan::new(vec![fifth.clone(), second.clone()], false).unwrap();
+        let plan = Plan::new(vec![fifth.clone(), second.clone()]).unwrap();
 
         assert_eq!(leaders(&plan), [2, 1, 2, 1]);
         assert_eq!(plan.metadata().version(), fifth.metadata.version());
         assert!(plan.to_string().contains("Lane 4 is not on any survivor"), "{plan}");
         assert_eq!(State::from_image(&plan.metadata().image()).as_ref(), Ok(plan.metadata()));
 
-        let other_host = Plan::new(vec![second, fifth], false).unwrap();
+        let other_host = Plan::new(vec![second, fifth]).unwrap();
         assert_eq!(
             (other_host.cluster(), other_host.metadata()),
             (plan.cluster(), plan.metadata())
@@ -366,14 +369,13 @@ mod tests {
     fn equal_logs_are_spread_and_a_longer_damaged_one_is_discarded_only_with_consent() {
         let logs = [1, 2, 3, 4].map(|lane| (lane, 1, 5));
         let mut surveys = vec![survey(1, &logs), survey(2, &logs)];
-        assert_eq!(leaders(&Plan::new(surveys.clone(), false).unwrap()), [1, 2, 1, 2]);
+        assert_eq!(leaders(&Plan::new(surveys.clone()).unwrap()), [1, 2, 1, 2]);
 
         surveys[0].lanes[0].is_damaged = true;
         surveys[0].lanes[0].position.end = Lsn(6);
-        let error = Plan::new(surveys.clone(), false).unwrap_err();
-        assert!(error.0.contains("Lane 1 has newer records") && error.0.contains("--accept-loss"));
-
-        let plan = Plan::new(surveys, true).unwrap();
+        let plan = Plan::new(surveys).unwrap();
+        assert!(plan.check_discards(false).unwrap_err().0.contains("--accept-loss"));
+        assert!(plan.check_discards(true).is_ok());
         assert_eq!(leaders(&plan), [2, 1, 1, 2]);
         assert!(plan.to_string().contains("Lane 1 has newer records on broker 1"), "{plan}");
     }
@@ -391,7 +393,7 @@ mod tests {
             };
             survey.partitions = vec![copy(1, 100), copy(2, length)];
 
-            let plan = Plan::new(vec![survey], false).unwrap();
+            let plan = Plan::new(vec![survey]).unwrap();
             assert_eq!(State::from_image(&plan.metadata().image()).as_ref(), Ok(plan.metadata()));
             plan.metadata().topic("orders").unwrap().assignments[0].lane.0
         };
@@ -401,10 +403,10 @@ mod tests {
     #[test]
     fn surveys_of_two_clusters_or_two_of_one_broker_are_refused() {
         let foreign = Survey { cluster: 8, ..survey(2, &[]) };
-        let error = Plan::new(vec![survey(1, &[]), foreign], false).unwrap_err();
+        let error = Plan::new(vec![survey(1, &[]), foreign]).unwrap_err();
         assert!(error.0.contains("different clusters"), "{error}");
 
-        let error = Plan::new(vec![survey(1, &[]), survey(1, &[])], false).unwrap_err();
+        let error = Plan::new(vec![survey(1, &[]), survey(1, &[])]).unwrap_err();
         assert!(error.0.contains("Two surveys"), "{error}");
     }
 }
