@@ -101,7 +101,7 @@ impl Finding {
     pub fn of_io_uring_error(error: &io::Error) -> Self {
         let cure = cure_of_shortage(error).unwrap_or(
             "give a container Corelog's profile, with `--security-opt seccomp=broker/deploy/seccomp.json`; \
-             elsewhere `corelog-tune inspect` names the cause: Linux before 5.15, `kernel.io_uring_disabled`, \
+             elsewhere `corelog-tune inspect` names the cause: Linux before 6.1, `kernel.io_uring_disabled`, \
              or a seccomp filter",
         );
         if error.raw_os_error() == Some(libc::ENOMEM) {

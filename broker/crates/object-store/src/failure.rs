@@ -57,7 +57,7 @@ pub fn translate(name: &str, error: &object_store::Error) -> BucketError {
 
     let answer = match status.map(|status| status.as_u16()) {
         Some(408 | 429 | 500 | 502..=504) => Answer::Busy,
-        None if request.is_some() => Answer::None,
+        None if request.is_some() => Answer::Unreachable,
         _ => Answer::Final,
     };
     BucketError { answer, ..unavailable(name, cause) }

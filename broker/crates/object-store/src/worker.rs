@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use corelog_base::io::bucket::{
-    BucketRequest, BucketResult, READ_SECONDS_MAX, REQUEST_SECONDS_MAX,
+    Answer, BucketError, BucketRequest, BucketResult, READ_SECONDS_MAX, REQUEST_SECONDS_MAX,
 };
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -170,7 +170,14 @@ impl Shared {
 
         let is_directory = Location::parse(&url).is_ok_and(|it| it.directory().is_some());
         let work = async {
-            let _turn = turns.acquire().await;
+            // A client may be waiting for a read, so reads must not queue up behind a silent store.
+            let is_read = matches!(request, BucketRequest::Get { .. });
+            let wait = if is_read { Duration::from_secs(seconds) } else { Duration::MAX };
+            let _turn =
+                tokio::time::timeout(wait, turns.acquire()).await.map_err(|_| BucketError {
+                    answer: Answer::Busy,
+                    ..unavailable(&name, format!("no answer within {seconds} s"))
+                })?;
             let store = self.store(url).await.map_err(|cause| unavailable(&name, cause))?;
             store.execute(request).await
         };

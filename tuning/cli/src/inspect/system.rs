@@ -82,7 +82,7 @@ fn limits(facts: &mut Facts, host: &Host) {
     let cure = "ulimit -l unlimited  # service: LimitMEMLOCK=infinity";
     facts
         .add("limit.memlock", shown)
-        .why("io_uring needs 512 KiB. Below 30 MiB per shard, each I/O maps its pages anew.")
+        .why("io_uring needs 512 KiB. Below 10 MiB per shard, each I/O maps its pages anew.")
         .flag(memlock < Some(MEMLOCK_BYTES_MIN), Warning, cure)
         .flag(memlock < Some(shards * IO_BYTES) && !is_exempt, Advice, cure);
     let files = limit("Max open files");

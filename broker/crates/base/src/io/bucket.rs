@@ -67,8 +67,8 @@ pub enum Answer {
     Final,
     /// The store is throttling requests, or has a temporary fault.
     Busy,
-    /// The store is unreachable, or the endpoint is wrong.
-    None,
+    /// The store or the network is down, or the endpoint is wrong.
+    Unreachable,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

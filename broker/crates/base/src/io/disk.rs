@@ -67,7 +67,7 @@ pub enum DiskRequest {
     /// Creates a file of `bytes` bytes. Its space is reserved as unwritten extents, which read as zeros. Fails with
     /// `Exists` if the file already exists. The file is not durable until `Flush` and `SyncFolder` have completed.
     Create { file: FileId, path: DiskPath, bytes: u64 },
-    /// Reads `len` bytes at `position` into the start of the slot.
+    /// Reads `len` bytes at `position` into the start of the slot, which must not be used until the read completes.
     Read { file: FileId, position: u64, slot: Slot, len: u32 },
     /// Writes the first `len` bytes of the slot at `position`.
     Write { file: FileId, position: u64, slot: Slot, len: u32 },
@@ -109,7 +109,7 @@ pub struct ListedFile {
     pub bytes: u64,
 }
 
-/// Why a request failed. A short read or write counts as `Io`.
+/// Why a request failed. A read beyond the end of the file counts as `Io`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskError {
     /// ENOSPC or EDQUOT.

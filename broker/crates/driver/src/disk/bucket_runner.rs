@@ -52,7 +52,7 @@ impl Runner {
             self.has_succeeded |= results.iter().any(Result::is_ok);
             let is_worth_retry = |error: &BucketError| match error.answer {
                 Answer::Busy => true,
-                Answer::None if self.has_succeeded => true,
+                Answer::Unreachable if self.has_succeeded => true,
                 _ => error.kind == BucketErrorKind::Unavailable && retries < RETRIES_MIN,
             };
             let failed: Vec<_> =
@@ -103,10 +103,10 @@ mod tests {
     #[test]
     fn throttling_and_outages_are_waited_out_but_wrong_settings_are_not() {
         let runner = &mut Runner::default();
-        assert!(!outlasts(runner, Answer::None, 5));
+        assert!(!outlasts(runner, Answer::Unreachable, 5));
         assert!(!outlasts(runner, Answer::Busy, 3_600));
         assert!(outlasts(runner, Answer::Busy, 600));
-        assert!(outlasts(runner, Answer::None, 600));
+        assert!(outlasts(runner, Answer::Unreachable, 600));
         assert!(outlasts(runner, Answer::Final, 1));
         assert!(!outlasts(runner, Answer::Final, 5));
     }

@@ -23,7 +23,7 @@ pub fn start(
     on_file_count: impl Fn(u64) + Send + 'static,
 ) -> io::Result<PeriodicThread> {
     let mut measures = vec![DirectoryMeasure::default(); usize::from(directories.count())];
-    let mut walk_at = Instant::now();
+    let [mut walk_at, mut count_at] = [Instant::now(); 2];
     let mut measure = move || {
         let began = Instant::now();
         for (id, path) in directories.iter() {
@@ -34,12 +34,17 @@ pub fn start(
             }
         }
         if began >= walk_at {
+            walk_at = began + began.elapsed() * WALK_SHARE;
+        }
+
+        let began = Instant::now();
+        if began >= count_at {
             match fs::read_dir("/proc/self/fd") {
                 Ok(descriptors) => on_file_count(descriptors.count() as u64),
                 Err(error) if error.raw_os_error() == Some(libc::EMFILE) => on_file_count(u64::MAX),
                 Err(_) => {}
             }
-            walk_at = began + began.elapsed() * WALK_SHARE;
+            count_at = began + began.elapsed() * WALK_SHARE;
         }
         shards.iter().for_each(|shard| shard.send(Command::SpaceMeasured(measures.clone())));
         INTERVAL
@@ -47,12 +52,19 @@ pub fn start(
     PeriodicThread::start("corelog-space", measure(), measure)
 }
 
-/// The total size of all files under a folder. Files and folders that cannot be read, for example because they have just
-/// vanished, count as empty.
+/// The total size of all files under a folder. An entry that has just vanished, or that the broker may not read, such as
+/// `lost+found`, counts as empty.
 fn file_bytes(folder: &Path) -> io::Result<u64> {
     let size = |entry: fs::DirEntry| match entry.metadata()? {
         found if found.is_dir() => file_bytes(&entry.path()),
         found => Ok(found.len()),
     };
-    Ok(fs::read_dir(folder)?.flatten().flat_map(size).sum())
+    let is_empty = |error: &io::Error| {
+        matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied)
+    };
+    fs::read_dir(folder)?
+        .flatten()
+        .map(size)
+        .filter(|size| !size.as_ref().is_err_and(is_empty))
+        .sum()
 }

@@ -90,7 +90,7 @@ async fn carry_out(core: &Core, request: DiskRequest) -> Outcome {
         DiskRequest::Remove { path: disk_path } => {
             let path = core.with(|inner| inner.disks.path(&disk_path));
             let reclaimer = core.with(|inner| inner.disks.reclaimer.clone());
-            forget_path(core, &path).await;
+            pin_files_at(core, &path).await;
             blocking(core, move || reclaimer.remove(&path)).await?;
             Ok(DiskDone::Done)
         }
@@ -155,7 +155,7 @@ async fn open(
 async fn rename(core: &Core, file: FileId, to: &DiskPath) -> Outcome {
     let (open, _) = file_of(core, file).await?;
     let (from, path) = (open.path.borrow().clone(), core.with(|inner| inner.disks.path(to)));
-    forget_path(core, &path).await;
+    pin_files_at(core, &path).await;
     let bytes = core.with(|inner| inner.disks.forget_name(file));
     let target = path.clone();
     spawn_blocking(move || std::fs::rename(from, target)).await?;
@@ -165,7 +165,7 @@ async fn rename(core: &Core, file: FileId, to: &DiskPath) -> Outcome {
 }
 
 /// Called before the file at this path loses its name. It cannot be reopened afterwards, so it gets a descriptor for good.
-async fn forget_path(core: &Core, path: &Path) {
+async fn pin_files_at(core: &Core, path: &Path) {
     for file in core.with(|inner| inner.disks.forget_path(path)) {
         _ = file_of(core, file).await;
     }
