@@ -31,23 +31,34 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
     // ASCII in UTF-16 is valid UTF-8, but every second byte is zero.
     let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0')).ok_or_else(|| {
-        io::Error::new(ErrorKind::InvalidData, "the file's encoding is not UTF-8: save it as UTF-8")
+        io::Error::new(ErrorKind::InvalidData, "the file is not UTF-8 text: save it as UTF-8")
     })?;
     Ok(text.trim_start_matches(BYTE_ORDER_MARK).replace("\r\n", "\n"))
 }
 
-/// Splits PEM text into its blocks, and returns those whose label contains `kind`, such as `CERTIFICATE`.
+/// The blocks of a PEM file that a reader wants. One file may have both a certificate and its key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PemPart {
+    /// The private keys.
+    Keys,
+    /// Everything but keys and their parameters.
+    Public,
+}
+
+/// Splits PEM text into its blocks.
 ///
-/// A PEM parser silently skips a block that does not begin a line, as after `cat` of a file without a final newline, and
-/// one with an unknown label. Parsing each block by itself turns those into a result or an error.
-pub fn pem_blocks(text: &str, kind: &str) -> Vec<String> {
+/// A PEM parser silently skips a block of another kind, and one that does not begin a line, as after `cat` of a file
+/// without a final newline. Parsing each block by itself turns those into a result or an error.
+pub fn pem_blocks(text: &str, part: PemPart) -> Vec<String> {
     const BEGIN: &str = "-----BEGIN";
-    let has_kind =
-        |block: &&str| block.split("-----").next().is_some_and(|label| label.contains(kind));
+    let is_wanted = |block: &&str| {
+        let label = block.split("-----").next().unwrap_or_default();
+        !label.contains("PARAMETERS") && label.contains("PRIVATE KEY") == (part == PemPart::Keys)
+    };
     let rejoin = |block: &str| {
         block.lines().fold(BEGIN.to_owned() + " ", |all, line| all + line.trim() + "\n")
     };
-    text.split(BEGIN).skip(1).filter(has_kind).map(rejoin).collect()
+    text.split(BEGIN).skip(1).filter(is_wanted).map(rejoin).collect()
 }
 
 #[cfg(test)]

@@ -69,10 +69,10 @@ pub fn time_of(text: &str) -> Result<i64, String> {
         return Ok(wall_ms().saturating_sub(ms_ago).max(0));
     }
     if let Ok(ms) = text.parse::<i64>() {
-        // Seconds, microseconds and dates such as 20270109 fall outside the years 1973 to 5138.
+        // Seconds, microseconds and dates such as 20270109 fall outside the years 2001 to 2286.
         let unit = "a number means milliseconds since 1970, which have 13 digits: convert it, or write \
             a date as 2026-01-31 or 2026-01-31T12:00:00Z";
-        return if ms == 0 || (10_i64.pow(11)..10_i64.pow(14)).contains(&ms) {
+        return if ms == 0 || (10_i64.pow(12)..10_i64.pow(13)).contains(&ms) {
             Ok(ms)
         } else {
             Err(unit.into())
@@ -118,11 +118,14 @@ mod tests {
 
     #[test]
     fn number_in_another_unit_is_refused() {
-        for text in ["1700000000", "20270109", "2027", "1700000000000000"] {
+        for text in
+            ["1700000000", "20270109", "202701091200", "20270109120000", "2027", "1700000000000000"]
+        {
             assert!(time_of(text).unwrap_err().contains("milliseconds"), "{text}");
         }
         assert_eq!(time_of("0"), Ok(0));
         assert!(time_of("-10M").unwrap_err().contains("minutes"));
         assert!(span("1month").is_ok());
+        assert!("500.000".parse::<crate::units::Bytes>().is_err());
     }
 }

@@ -132,6 +132,10 @@ fn parse_bytes(text: &str) -> Result<Bytes, String> {
         return Ok(Bytes { bytes: 0 });
     }
     match text.parse::<ByteSize>() {
+        // The dot of 500.000 separates thousands in many countries.
+        _ if text.contains('.') && text.parse::<f64>().is_ok() => {
+            Err("write a number of bytes without a dot".into())
+        }
         Ok(ByteSize(0)) => Err("use 1 byte or more, or \"unlimited\"".into()),
         Ok(ByteSize(bytes)) => Ok(Bytes { bytes }),
         Err(_) => Err("use a number of bytes, as in 1048576, 500MiB or 10GiB".into()),

@@ -7,7 +7,7 @@
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use corelog_protocol::text_file::pem_blocks;
+use corelog_protocol::text_file::{PemPart, pem_blocks};
 use rustls::client::Resumption;
 use rustls::crypto::aws_lc_rs::{self, cipher_suite};
 use rustls::pki_types::pem::PemObject;
@@ -55,7 +55,7 @@ impl Connector {
             None => builder.with_no_client_auth(),
             Some(own) => {
                 // Discard the parser's error, because it may quote a line of the key.
-                let key = pem_blocks(own.key_pem.expose_secret(), "PRIVATE KEY").concat();
+                let key = pem_blocks(own.key_pem.expose_secret(), PemPart::Keys).concat();
                 let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
                     .map_err(|_| invalid("`key` is not a private key in PEM format"))?;
                 builder
@@ -131,7 +131,7 @@ impl Cipher {
 }
 
 fn certificates(key: &str, pem: &str) -> io::Result<Vec<CertificateDer<'static>>> {
-    let parsed: Result<Vec<_>, _> = pem_blocks(pem, "CERTIFICATE")
+    let parsed: Result<Vec<_>, _> = pem_blocks(pem, PemPart::Public)
         .iter()
         .map(|block| CertificateDer::from_pem_slice(block.as_bytes()))
         .collect();

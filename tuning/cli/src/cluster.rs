@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use corelog_protocol::command;
+use corelog_protocol::{command, text_file};
 use serde::Deserialize;
 
 use crate::error::{Error, Result};
@@ -78,7 +78,7 @@ impl LoadSource {
     pub fn read(&self) -> Result<Option<Observed>> {
         let json = match (&self.broker, &self.load) {
             (Some(address), _) => ask(address)?,
-            (None, Some(path)) => files::read(path).map_err(Error::file("read", path))?,
+            (None, Some(path)) => text_file::read(path).map_err(Error::file("read", path))?,
             (None, None) => return Ok(None),
         };
         let observed: Observed = serde_json::from_str(&json).map_err(|error| {

@@ -43,10 +43,10 @@ pub struct LoadOptions {
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
     client: Vec<(String, String)>,
     /// How long to send, including the warm-up, such as 10s or 5m (default: 30s)
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = corelog_admin::units::span)]
     duration: Option<Duration>,
     /// Initial part of the duration that is excluded from the results (default: a tenth, at most 3s)
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = corelog_admin::units::span)]
     warm_up: Option<Duration>,
     /// Topics to create (default: 1)
     #[arg(long, value_name = "N")]
@@ -71,13 +71,13 @@ pub struct LoadOptions {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     consumers: Option<u32>,
     /// Time that a consumer spends on each record, such as 2ms (default: 0s)
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = corelog_admin::units::span)]
     consumer_work: Option<Duration>,
     /// quorum_durable, quorum_memory, leader_durable or leader_memory (default: quorum_durable)
     #[arg(long, value_name = "LEVEL")]
     durability: Option<Durability>,
     /// How long a client may wait to fill a batch, such as 5ms (default: 0s)
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = corelog_admin::units::span)]
     linger: Option<Duration>,
     /// Brokers to start on this machine. For a running Kafka or NATS: the replication factor, at most 3 (default: 1)
     #[arg(long, value_name = "N")]

@@ -27,7 +27,10 @@ pub fn read_with_pace(name: &str, has_pace: bool) -> Result<Scenario> {
         format!("{name} is neither a shipped scenario (see `corelog-bench scenarios`) nor a readable file")
     })?;
     let folder = path.parent().unwrap_or(Path::new("."));
-    if name.ends_with(".yaml") || name.ends_with(".yml") {
+    if path
+        .extension()
+        .is_some_and(|it| it.eq_ignore_ascii_case("yaml") || it.eq_ignore_ascii_case("yml"))
+    {
         return open_messaging::parse(&text, folder, has_pace).context(name.to_owned());
     }
     parse(&text, |file| Ok(std::fs::read(folder.join(file))?)).context(name.to_owned())

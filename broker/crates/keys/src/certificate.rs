@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use corelog_base::io::connection::CertificateNames;
-use corelog_protocol::text_file::pem_blocks;
+use corelog_protocol::text_file::{PemPart, pem_blocks};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_cert::Certificate;
@@ -103,14 +103,10 @@ pub(crate) fn first_expiry<'a>(
 pub(crate) fn pem_sections<T: PemObject>(
     path: &Path,
     content: &[u8],
+    part: PemPart,
     kind: &str,
 ) -> Result<Vec<T>, KeyError> {
-    let label = match kind {
-        "certificate" => "CERTIFICATE",
-        "revocation list" => "CRL",
-        _ => "PRIVATE KEY",
-    };
-    let blocks = pem_blocks(&String::from_utf8_lossy(content), label);
+    let blocks = pem_blocks(&String::from_utf8_lossy(content), part);
     // Discard the parser's error, because it quotes the file, which may hold a key.
     match blocks
         .iter()
@@ -121,7 +117,7 @@ pub(crate) fn pem_sections<T: PemObject>(
         Err(_) if blocks.len() > 1 => Err(KeyError::content(
             path,
             format!(
-                "holds a {kind} that is incomplete or has an unknown PEM label: convert or remove it"
+                "holds a PEM block that is not a complete {kind}: move it to a file of its own, or remove it"
             ),
         )),
         _ => Err(KeyError::content(
@@ -147,6 +143,7 @@ mod tests {
             let sections = pem_sections::<CertificateDer<'_>>(
                 Path::new("ca.pem"),
                 text.as_bytes(),
+                PemPart::Public,
                 "certificate",
             );
             sections.map(|sections| sections.len()).ok()
@@ -155,7 +152,9 @@ mod tests {
         for joint in ["\n", "", "\u{feff}", "\n\u{feff}", "\r\n  ", &block("PRIVATE KEY")] {
             assert_eq!(count(format!("{joint}{one}{joint}{one}")), Some(2), "{joint:?}");
         }
-        assert_eq!(count(format!("{one}\n{}", block("TRUSTED CERTIFICATE"))), None);
+        for label in ["TRUSTED CERTIFICATE", "X509 CRL", "PKCS7"] {
+            assert_eq!(count(format!("{one}\n{}", block(label))), None, "{label}");
+        }
         assert_eq!(count(format!("-----BEGIN CERTIFICATE-----\nAAAA\n{one}")), None);
     }
 }

@@ -17,7 +17,10 @@ pub(crate) fn read(path: &Path) -> Result<SecretSlice<u8>, KeyError> {
         Err(error)
             if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::FileTooLarge) =>
         {
-            Err(KeyError::content(path, format!("cannot be used, because {error}")))
+            Err(KeyError::content(
+                path,
+                format!("cannot be used, because {error}, or convert it from DER to PEM"),
+            ))
         }
         Err(error) => Err(KeyError::file(path, "read", error)),
     }

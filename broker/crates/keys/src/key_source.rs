@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use corelog_protocol::secret::ExposeSecret;
+use corelog_protocol::text_file::PemPart;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, RootCertStore};
 
@@ -192,7 +193,7 @@ fn read_authorities(path: Option<&Path>) -> Result<RootCertStore, KeyError> {
         KeyError::content(Path::new(SYSTEM_AUTHORITIES[0]), problem)
     })?;
     let certificates: Vec<CertificateDer<'_>> =
-        pem_sections(path, files::read(path)?.expose_secret(), "certificate")?;
+        pem_sections(path, files::read(path)?.expose_secret(), PemPart::Public, "certificate")?;
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates);
     Ok(roots)

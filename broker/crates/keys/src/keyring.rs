@@ -12,6 +12,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use corelog_base::io::connection::{KeyHolder, Transport};
 use corelog_base::io::time::Wall;
 use corelog_protocol::ids::BrokerId;
+use corelog_protocol::text_file::PemPart;
 use rustls::pki_types::{PrivateKeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
@@ -378,9 +379,11 @@ fn parse_key(contents: &[Content]) -> Result<Arc<ClusterKey>, KeyError> {
 /// Parses the operator's server certificate. `contents` holds the chain, followed by the private key.
 fn parse_own_certificate(contents: &[Content]) -> Result<Arc<CertifiedKey>, KeyError> {
     let (chain_file, key_file) = (&contents[0], &contents[1]);
-    let chain = pem_sections(&chain_file.path, chain_file.bytes(), "certificate")?;
+    let chain = pem_sections(&chain_file.path, chain_file.bytes(), PemPart::Public, "certificate")?;
     let kind = "private key without a password";
-    let key = pem_sections::<PrivateKeyDer<'_>>(&key_file.path, key_file.bytes(), kind)?.remove(0);
+    let key =
+        pem_sections::<PrivateKeyDer<'_>>(&key_file.path, key_file.bytes(), PemPart::Keys, kind)?
+            .remove(0);
     CertifiedKey::from_der(chain, key, &PROVIDER).map(Arc::new).map_err(|error| {
         let key_path = key_file.path.display();
         let problem = format!(

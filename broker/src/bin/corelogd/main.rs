@@ -369,16 +369,14 @@ fn run_local_cluster(
 }
 
 fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
-    let read = |file: &Option<PathBuf>, kind: &str| {
-        match file {
+    let read = |file: &Option<PathBuf>, kind: &str| match file {
         None => Ok(String::new()),
         Some(path) => text_file::read(path).map_err(|error| {
+            let path = path.display();
             ConfigError(format!(
-                "Cannot read the {kind} {} ({error}): check the path, its permissions and its encoding.",
-                path.display()
+                "Cannot read the {kind} {path} ({error}): check the file and its permissions."
             ))
         }),
-    }
     };
     let text = read(&arguments.config, "configuration")?;
     let layout = read(&arguments.layout, "layout")?;

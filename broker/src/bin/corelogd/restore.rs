@@ -12,6 +12,7 @@ use corelog_broker::restore::{
 };
 use corelog_controller::topic::{Topic, is_internal_name};
 use corelog_protocol::ids::TopicId;
+use corelog_protocol::shell::quoted;
 
 use crate::say;
 
@@ -199,8 +200,11 @@ pub fn jump_report(jumps: OffsetJumps) -> String {
 }
 
 fn next_steps(restore: &Restore, restored: &Restored) -> String {
-    let data: String =
-        restore.directories.iter().map(|path| format!(" --data {}", path.display())).collect();
+    let data: String = restore
+        .directories
+        .iter()
+        .map(|path| format!(" --data {}", quoted(&path.to_string_lossy())))
+        .collect();
     let key = match restored.metadata.access().is_initialized() {
         true => {
             "\n   It needs `security.key`. Deleted users, old passwords and revoked rights are valid again:\n   \

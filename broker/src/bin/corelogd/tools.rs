@@ -8,6 +8,7 @@ use corelog_broker::add_brokers::{Plan, Request};
 use corelog_broker::init::{self, AUTHORITIES_FILE, CONFIG_FILE, KEY_FILE, PROFILE_FILE};
 use corelog_broker::keys::RotationStep;
 use corelog_broker::{Inspection, StartError};
+use corelog_protocol::shell::quoted;
 
 use crate::{rescue, restore, say};
 
@@ -178,7 +179,7 @@ fn join_advice(plan: &Plan, config: &Path, is_dry_run: bool) -> String {
     if plan.needs_restart {
         steps.push(format!(
             "Stop this broker, and start it again:\n   corelogd --config {}",
-            config.display()
+            quoted(&config.to_string_lossy())
         ));
     }
     for new in &plan.new_brokers {
@@ -188,7 +189,7 @@ fn join_advice(plan: &Plan, config: &Path, is_dry_run: bool) -> String {
              start broker {}:\n   corelogd --config {}",
             new.address,
             new.number,
-            file.display()
+            quoted(&file.to_string_lossy())
         ));
     }
     let copies = if plan.broker_count >= 3 && plan.broker_count - plan.new_brokers.len() < 3 {
@@ -225,7 +226,7 @@ fn join_advice(plan: &Plan, config: &Path, is_dry_run: bool) -> String {
 /// Returns the commands that start the brokers. Brokers on loopback share one host, so each needs its own address and
 /// its own data directory.
 fn start_commands(config: &Path, data: &Path, addresses: &[String]) -> String {
-    let command = format!("corelogd --config {}", config.display());
+    let command = format!("corelogd --config {}", quoted(&config.to_string_lossy()));
     let on_loopback = |address: &String| {
         let address: SocketAddr = address.replace("localhost:", "127.0.0.1:").parse().ok()?;
         address.ip().is_loopback().then_some(address)
@@ -233,7 +234,7 @@ fn start_commands(config: &Path, data: &Path, addresses: &[String]) -> String {
     match addresses.iter().map(on_loopback).collect::<Option<Vec<_>>>() {
         Some(addresses) if addresses.len() > 1 => {
             let lines = (1..).zip(addresses).map(|(number, address)| {
-                let data = format!("{}-{number}", data.display());
+                let data = quoted(&format!("{}-{number}", data.display()));
                 format!("\n   {command} --listen {address} --data {data}")
             });
             lines.collect()

@@ -199,7 +199,7 @@ fn read_authority(path: &Path) -> Result<String> {
     let problem = match text_file::read(path) {
         Ok(pem) if pem.contains("PRIVATE KEY") => "has a private key".to_owned(),
         Ok(pem) if pem.contains("-----BEGIN CERTIFICATE-----") => {
-            return Ok(text_file::pem_blocks(&pem, "CERTIFICATE").concat());
+            return Ok(text_file::pem_blocks(&pem, text_file::PemPart::Public).concat());
         }
         Ok(_) => "has no certificate".to_owned(),
         Err(error) => format!("cannot be read: {error}"),

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::time::SystemTime;
 
+use corelog_protocol::text_file::PemPart;
 use rustls::pki_types::CertificateRevocationListDer;
 use x509_cert::crl::{CertificateList, TbsCertList};
 use x509_cert::der::Decode;
@@ -72,7 +73,7 @@ pub(super) fn parse_newest(
         KeyError::content(&file.path, format!("cannot be used ({error}): replace it"))
     };
     let sections: Vec<CertificateRevocationListDer<'static>> =
-        pem_sections(&file.path, file.bytes(), "revocation list")?;
+        pem_sections(&file.path, file.bytes(), PemPart::Public, "revocation list")?;
     let mut lists = Vec::new();
     // If two lists have the same time and number, the one that comes later in the file wins.
     for der in sections.into_iter().rev() {

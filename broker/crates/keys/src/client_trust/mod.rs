@@ -9,6 +9,7 @@ mod verifier;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use corelog_protocol::text_file::PemPart;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::server::danger::ClientCertVerifier;
@@ -158,7 +159,12 @@ fn parse_authorities(file: &Content) -> Result<Vec<Authority>, KeyError> {
         KeyError::content(&file.path, format!("has an invalid certificate ({error}): replace it"))
     };
     let mut authorities: Vec<Authority> = Vec::new();
-    for der in pem_sections::<CertificateDer<'static>>(&file.path, file.bytes(), "certificate")? {
+    for der in pem_sections::<CertificateDer<'static>>(
+        &file.path,
+        file.bytes(),
+        PemPart::Public,
+        "certificate",
+    )? {
         RootCertStore::empty().add(der.clone()).map_err(|error| wrong(error.to_string()))?;
         let certificate = Certificate::from_der(&der).map_err(|error| wrong(error.to_string()))?;
         let id = AuthorityId(authorities.len());

@@ -26,8 +26,10 @@ fn text_file_from_windows_gives_the_records_of_a_clean_one_unless_a_delimiter_is
         json!([[null, "x"]])
     );
 
-    let ran = host.feed(&["produce", "a"], b"\xff\xfea\0\n\0");
-    assert!(ran.code == Some(2) && ran.stderr.contains("UTF-16"), "{}", ran.stderr);
+    for utf_16 in [&b"\xff\xfe\x2d\x4e"[..], b"a\0\n\0"] {
+        let ran = host.feed(&["produce", "a"], utf_16);
+        assert!(ran.code == Some(2) && ran.stderr.contains("UTF-16"), "{}", ran.stderr);
+    }
 }
 
 #[test]
