@@ -175,7 +175,7 @@ fn produced_records_are_printed_in_each_format() {
     assert_eq!(objects.lines().count(), 3);
 
     // Bytes that are not UTF-8 are printed unchanged, and as base64 in JSON.
-    let ran = host.feed(&["produce", "t"], b"\xff\x00\n");
+    let ran = host.feed(&["produce", "t", "--delimiter", r"\n"], b"\xff\x00\n");
     assert_eq!(ran.code, Some(0));
     let raw = host.command(&["consume", "t", "--from", "offset:3"]).output().expect("it runs");
     assert_eq!(raw.stdout, b"\xff\x00\n");
