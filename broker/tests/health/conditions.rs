@@ -5,7 +5,6 @@ use std::os::unix::fs::FileExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -474,22 +473,21 @@ fn files_near_the_limit_of_open_files_are_reported() {
     let [broker] = &mut brokers;
     broker.kill();
     broker.set_open_files_max(1_024);
-    let inherits = Arc::new(AtomicBool::new(true));
-    let flag = Arc::clone(&inherits);
-    let inherit_descriptors = move || {
-        let count = if flag.load(Ordering::Relaxed) { 910 } else { 0 };
+    let inherit_descriptors = || {
         // SAFETY: `dup` accesses no memory.
-        (0..count).for_each(|_| _ = unsafe { libc::dup(2) });
+        (0..860).for_each(|_| _ = unsafe { libc::dup(2) });
         Ok(())
     };
     // SAFETY: the closure only makes system calls, and allocates nothing.
     unsafe { broker.command.pre_exec(inherit_descriptors) };
     broker.start();
-    operator.sees(broker, DEGRADED, "open_files_scarce", "its limit is 1024");
+    broker.await_health();
 
-    inherits.store(false, Ordering::Relaxed);
-    broker.kill();
-    broker.start();
+    let clients: Vec<_> =
+        (0..50).map(|_| Client::builder().address(broker.address).connect().unwrap()).collect();
+    clients.iter().for_each(|client| _ = client.admin().status("").unwrap());
+    operator.sees(broker, DEGRADED, "open_files_scarce", "its limit is 1024");
+    drop(clients);
     operator.sees_the_end(broker);
 }
 
