@@ -128,16 +128,31 @@ impl ProducerId {
     /// The maximum producer id.
     pub const MAX: Self = Self(i64::MAX as u64);
 
-    /// Returns a new id: 24 bits of the time, in units of 64 ms, and 39 bits of `random`.
+    const RANDOM_BITS: u32 = 38;
+    const FLAGS_RETRIES: u64 = 1 << Self::RANDOM_BITS;
+
+    /// Returns a new id: 24 bits of the time, in units of 64 ms, a zero bit, and 38 bits of `random`.
     ///
     /// When a broker evicts producers, it remembers their ids only as a few ranges. A purely random id could fall into
     /// one of those ranges, and a retry of the new producer's first batch would then be mistaken for a retry from an
     /// evicted producer. The time bits keep a new id out of the ranges.
     #[must_use]
     pub const fn draw(now: Wall, random: u64) -> Self {
-        const RANDOM_BITS: u32 = 39;
-        let time = (now.0 as u64 / 64) << RANDOM_BITS;
-        Self((time | random >> (u64::BITS - RANDOM_BITS)) & Self::MAX.0)
+        let time = (now.0 as u64 / 64) << (Self::RANDOM_BITS + 1);
+        Self((time | random >> (u64::BITS - Self::RANDOM_BITS)) & Self::MAX.0)
+    }
+
+    /// Returns a new id for a producer that flags its retries, as native producers do and Kafka's cannot. A full
+    /// producer table may evict such a producer at any time, because its retry is never taken for a new batch.
+    #[must_use]
+    pub const fn draw_flagging_retries(now: Wall, random: u64) -> Self {
+        Self(Self::draw(now, random).0 | Self::FLAGS_RETRIES)
+    }
+
+    /// Whether the id is from [`Self::draw_flagging_retries`].
+    #[must_use]
+    pub const fn flags_retries(self) -> bool {
+        self.0 & Self::FLAGS_RETRIES != 0
     }
 }
 

@@ -111,9 +111,11 @@ impl ByAge {
     }
 
     pub fn oldest_first(&self) -> impl Iterator<Item = u32> + Clone {
-        std::iter::successors(self.oldest(), |slot| {
-            Some(self.links_of_all[*slot as usize].newer).filter(|newer| *newer != NONE)
-        })
+        from_oldest(self.oldest(), &self.links_of_all)
+    }
+
+    pub fn oldest_first_of(&self, owner: &Account) -> impl Iterator<Item = u32> + use<'_> {
+        from_oldest(self.oldest_of(owner), &self.links_of_owners)
     }
 
     fn link(&mut self, slot: u32) {
@@ -127,6 +129,12 @@ impl ByAge {
         owned.list.unlink(&mut self.links_of_owners, slot);
         self.all.unlink(&mut self.links_of_all, slot);
     }
+}
+
+fn from_oldest(oldest: Option<u32>, links: &[Links]) -> impl Iterator<Item = u32> + Clone {
+    std::iter::successors(oldest, |slot| {
+        Some(links[*slot as usize].newer).filter(|newer| *newer != NONE)
+    })
 }
 
 impl Default for List {

@@ -1,8 +1,8 @@
 //! Makes room in a full producer table, without evicting an entry that a retry may still need.
 //!
 //! A Kafka client's retry is stored twice once its entry is gone. So a leader admits a new entry only if the table has
-//! space or an idle entry. Accounts that hold few entries may also use the overdraft, so that a flood of producers
-//! delays only its own account.
+//! space, an idle entry, or an entry of a native producer, whose retries are flagged. Accounts that hold few entries may
+//! also use the overdraft, so that a flood of producers delays only its own account.
 
 use corelog_base::account::Account;
 use corelog_base::io::time::Monotonic;
@@ -14,12 +14,12 @@ use crate::state::transactions::Transactions;
 /// A batch up to this age, in ms, may still be retried. Clients time out after 2 to 5 minutes by default.
 pub const PRODUCER_RETRY_MS: i64 = 5 * 60_000;
 
-/// An eviction skips producer entries that have an open transaction, but no more than this many.
+/// An eviction skips entries that have an open transaction or that a retry may need, but no more than this many.
 const SPARED_MAX: usize = 64;
 
 impl Producers {
-    /// Whether `writer` may add `count` entries at the lane's time `time`, without evicting any that were used in the
-    /// last `retry_ms`.
+    /// Whether `writer` may add `count` entries at the lane's time `time`, without evicting any that a retry within
+    /// `retry_ms` needs.
     pub(crate) fn admit(
         &mut self,
         writer: &Account,
@@ -34,7 +34,10 @@ impl Producers {
 
         let cutoff = self.clock_at(time).saturating_sub(retry_ms);
         let is_admitted =
-            self.by_age.oldest_first().take(missing).all(|at| self.slots[at].time <= cutoff);
+            self.by_age.oldest_first().take(missing).all(|at| self.slots[at].time <= cutoff) || {
+                let displaced = self.by_age.owners().displaced_by(writer);
+                self.evictable_of(&displaced, missing, cutoff).count() == missing
+            };
         if !is_admitted {
             (self.last_full, self.crowded_owner) = (Some(time), writer.clone());
         }
@@ -47,7 +50,7 @@ impl Producers {
         for _ in 0..2 {
             if self.len() >= self.count_max {
                 let displaced = self.by_age.owners().displaced_by(writer);
-                self.evict_first(SPARED_MAX, transactions, |table| table.idle_entry(&displaced));
+                self.evict_first(SPARED_MAX, transactions, |table| table.evictable(&displaced));
             }
         }
 
@@ -79,10 +82,25 @@ impl Producers {
         if has_owners { with_overdraft(self.count_max) } else { self.count_max }
     }
 
-    /// An entry that no retry needs anymore, preferably one of this owner's.
-    fn idle_entry(&self, owner: &Account) -> Option<u32> {
-        let is_idle = |at: &u32| self.now.saturating_sub(self.slots[*at].time) >= PRODUCER_RETRY_MS;
-        self.by_age.oldest_of(owner).filter(is_idle).or(self.by_age.oldest().filter(is_idle))
+    /// An entry that no retry needs, preferably one of this owner's. Other owners lose only idle entries.
+    fn evictable(&self, owner: &Account) -> Option<u32> {
+        let cutoff = self.now.saturating_sub(PRODUCER_RETRY_MS);
+        let is_idle = |at: &u32| self.slots[*at].time <= cutoff;
+        self.evictable_of(owner, 1, cutoff).next().or(self.by_age.oldest().filter(is_idle))
+    }
+
+    /// Up to `count` of the owner's oldest entries that are idle since `cutoff`, or whose producers flag their retries.
+    fn evictable_of(
+        &self,
+        owner: &Account,
+        count: usize,
+        cutoff: i64,
+    ) -> impl Iterator<Item = u32> {
+        let is_evictable = move |at: &u32| {
+            let entry = &self.slots[*at];
+            entry.time <= cutoff || entry.pair.producer.flags_retries()
+        };
+        self.by_age.oldest_first_of(owner).take(count + SPARED_MAX).filter(is_evictable).take(count)
     }
 
     /// Evicts the first of the `next` entries that has no open transaction. If such an entry were evicted and the

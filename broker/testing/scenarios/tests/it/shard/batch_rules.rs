@@ -1,6 +1,6 @@
 //! Tests the batch rules in both protocols: the formats that Kafka clients send, retries, append times and sizes.
 
-use corelog_base::io::time::Nanos;
+use corelog_base::io::time::{Nanos, Wall};
 use corelog_base::limits::BODY_BYTES_HARD;
 use corelog_health::observation::Depth;
 use corelog_health::report::Fault;
@@ -356,6 +356,23 @@ fn new_producers_wait_while_a_full_table_has_only_entries_that_a_retry_may_need(
     let stored = (100..200).filter(|id| produce_kafka(&mut world, 0, &first(*id)).is_ok());
     assert_eq!(stored.count(), 38);
     assert_eq!(produce_kafka(&mut world, 0, &batch_of((0, 0, 1), "second", 1)), Ok(39));
+}
+
+#[test]
+fn native_producers_replace_each_other_in_a_full_table_and_spare_a_kafka_producer() {
+    // The table holds 39 producers.
+    let mut world = World::with(1, |config| config.log.segment_bytes = 64 << 10);
+    let partition = create(&mut world, &[]);
+    let from_kafka = batch_of((0, 0, 0), "first", 1);
+    assert_eq!(produce_kafka(&mut world, 0, &from_kafka), Ok(0));
+
+    for number in 1..200 {
+        let producer = ProducerId::draw_flagging_retries(Wall(number as i64 * 64), 0);
+        let reply =
+            produce_native(&mut world, partition, &batch_of((producer.0, 0, 0), "first", 1));
+        assert_eq!(reply.offset(), Ok(Offset(number)));
+    }
+    assert_eq!(produce_kafka(&mut world, 0, &from_kafka), Ok(0));
 }
 
 #[test]
