@@ -92,7 +92,7 @@ impl KafkaReaders {
 
     fn add_start(&mut self, reader: (PartitionId, u32), start: Offset) {
         // The lowest partition ids are the most likely to belong to purged topics.
-        if self.starts.len() >= READERS_MAX {
+        if self.starts.len() >= READERS_MAX && !self.starts.contains_key(&reader) {
             self.starts.pop_first();
         }
         let starts = self.starts.entry(reader).or_default();
