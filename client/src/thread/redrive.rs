@@ -4,6 +4,11 @@
 //! have already been sent back. The redrive accepts each dead letter that it has sent back. It also accepts dead
 //! letters that match the selection but came from another queue. It releases all others, so that the next redrive sees
 //! them again. The helper queue is not listed, and its jobs cannot be canceled.
+//!
+//! A helper queue belongs to the topic name in a letter's origin. A topic that was undeleted under another name
+//! therefore has one for each name.
+
+use std::collections::BTreeSet;
 
 use corelog_protocol::message::queue_headers::{ONLY_QUEUE, ORIGIN, REASON, TOPIC_ID, TRUNCATED};
 use corelog_protocol::message::{
@@ -66,17 +71,20 @@ struct Target<'a> {
     topic: &'a str,
     topic_id: TopicId,
     queue: &'a str,
+    /// The topic's present or former name whose dead letters are being sent back.
+    origin: &'a str,
 }
 
 /// Where a dead letter of the target's queue came from.
-struct Origin {
+struct Origin<'a> {
+    topic: &'a str,
     partition: Option<u32>,
     is_earlier_topic: bool,
 }
 
 impl Target<'_> {
     /// Returns `None` for a record that some other queue has written.
-    fn origin_of(self, letter: &QueueRecord) -> Option<Origin> {
+    fn origin_of(self, letter: &QueueRecord) -> Option<Origin<'_>> {
         let [topic, queue, partition, _] =
             letter.header(ORIGIN)?.split('/').collect::<Vec<_>>()[..]
         else {
@@ -85,6 +93,7 @@ impl Target<'_> {
         // A topic keeps its id when it is undeleted under another name. A letter without an id goes by the name.
         let id_matches = letter.header(TOPIC_ID).map(|id| id.parse() == Ok(self.topic_id.0));
         let origin = Origin {
+            topic,
             partition: partition.parse().ok(),
             is_earlier_topic: id_matches == Some(false),
         };
@@ -143,25 +152,39 @@ impl AsyncAdmin {
             }
             info => info?.settings.partitions,
         };
-        let name = format!("redrive-{:08x}", crc32c::crc32c(format!("{topic}/{queue}").as_bytes()));
-        let settings = QueueSettings { deliveries_max: 0, ..QueueSettings::default() };
-        let letters = QueueConfig { settings, ..QueueConfig::named(&dead, &name) };
-        let target = Target { topic, topic_id: self.describe_topic(topic).await?.id, queue };
+        let topic_id = self.describe_topic(topic).await?.id;
         let mut redriven = Redriven::default();
         for partition in 0..partitions {
-            self.redrive_partition(&letters, partition, chosen, target, &mut redriven).await?;
+            let target = Target { topic, topic_id, queue, origin: topic };
+            for origin in
+                &self.redrive_partition(&dead, partition, chosen, target, &mut redriven).await?
+            {
+                self.redrive_partition(
+                    &dead,
+                    partition,
+                    chosen,
+                    Target { origin, ..target },
+                    &mut redriven,
+                )
+                .await?;
+            }
         }
         Ok(redriven)
     }
 
+    /// Sends back the letters of `target.origin`. Returns the topic's other names that have selected letters.
     async fn redrive_partition(
         &self,
-        letters: &QueueConfig,
+        dead: &str,
         partition: u32,
         chosen: &DeadLetters,
         target: Target<'_>,
         redriven: &mut Redriven,
-    ) -> Result<(), Error> {
+    ) -> Result<BTreeSet<String>, Error> {
+        let id = crc32c::crc32c(format!("{}/{}", target.origin, target.queue).as_bytes());
+        let settings = QueueSettings { deliveries_max: 0, ..QueueSettings::default() };
+        let letters =
+            QueueConfig { settings, ..QueueConfig::named(dead, &format!("redrive-{id:08x}")) };
         let configure =
             |request| self.ask_status(&letters.topic, partition, QueueRequest::Configure(request));
         // If the helper queue has dropped letters without a redrive, start it over. Repeating jobs is the lesser harm.
@@ -195,7 +218,21 @@ impl AsyncAdmin {
             !chosen.earlier_topics
                 && target.origin_of(letter).is_some_and(|origin| origin.is_earlier_topic)
         };
-        let is_chosen = |letter: &QueueRecord| matches(letter) && !is_left_out(letter);
+        let other_name = |letter: &QueueRecord| {
+            let origin = target.origin_of(letter).filter(|origin| origin.topic != target.origin);
+            origin.map(|origin| origin.topic.to_owned())
+        };
+        // Under a former name, the letters that are not the target's belong to the topic that has this name now.
+        let is_foreign = |letter: &QueueRecord| {
+            target.origin != target.topic && target.origin_of(letter).is_none()
+        };
+        let is_chosen = |letter: &QueueRecord| {
+            matches(letter)
+                && !is_left_out(letter)
+                && !is_foreign(letter)
+                && other_name(letter).is_none()
+        };
+        let mut other_names = BTreeSet::new();
         let (mut acks, mut records_max) = (Vec::new(), REDRIVE_RECORDS);
         while records_max > 0 || !acks.is_empty() {
             let fetch = QueueFetch {
@@ -211,9 +248,12 @@ impl AsyncAdmin {
             };
             let to_send: Vec<_> = reply.records.iter().filter(|letter| is_chosen(letter)).collect();
             let (count, unsent) = self.send_back(&to_send, target).await?;
-            let left_out =
-                reply.records.iter().filter(|letter| matches(letter) && is_left_out(letter));
-            redriven.of_earlier_topics += left_out.count() as u64;
+            if target.origin == target.topic {
+                let selected = reply.records.iter().filter(|letter| matches(letter));
+                redriven.of_earlier_topics +=
+                    selected.clone().filter(|letter| is_left_out(letter)).count() as u64;
+                other_names.extend(selected.filter_map(other_name));
+            }
             redriven.count += count;
             redriven.too_large.extend(unsent.iter().map(|offset| (partition, *offset)));
             if !reply.more || reply.records.iter().any(|letter| letter.offset >= end) {
@@ -236,7 +276,7 @@ impl AsyncAdmin {
             };
             acks = reply.records.iter().map(ack).collect();
         }
-        Ok(())
+        Ok(other_names)
     }
 
     /// Sends back the dead letters that came from this queue, and waits until they are durable. Returns how many were

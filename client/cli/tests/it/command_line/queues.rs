@@ -103,13 +103,22 @@ impl Host {
     /// Sends a job with these options to a queue, rejects it, and waits for its dead letter.
     fn reject_job(&self, topic: &str, options: &[&str]) {
         self.ok(&[&["queue", "send", topic], options].concat(), "secret\n");
+        let rejected = || {
+            let described = self.succeeds(&format!("queue describe {topic} --json"));
+            described
+                .split("\"rejected\":")
+                .skip(1)
+                .map(|rest| rest[..1].to_owned())
+                .collect::<String>()
+        };
+        let before = rejected();
         let job = self.succeeds(&format!("queue receive {topic} --wait 1m"));
         self.succeeds(&format!(
             "queue ack {topic} {} --reject broken",
             job.split_once('\t').unwrap().0
         ));
         let begin = Instant::now();
-        while !self.succeeds(&format!("queue describe {topic} --json")).contains("\"rejected\":1") {
+        while rejected() == before {
             assert!(begin.elapsed() < PATIENCE, "no dead letter");
         }
     }
@@ -145,7 +154,24 @@ fn dead_letters_follow_their_topic_and_not_its_name() {
     assert_eq!(host.succeeds("consume t"), "secret\n");
 
     host.succeeds("topic undelete t --as old --yes");
+    assert_eq!(host.succeeds("queue redrive old"), "dead letters sent back: 0\n");
+}
+
+#[test]
+fn topic_that_is_undeleted_under_another_name_gets_each_of_its_dead_letters_once() {
+    let Some(host) = Host::start() else { return };
+    host.succeeds("queue create t");
+    host.reject_job("t", &[]);
+    assert_eq!(host.succeeds("queue redrive t"), "dead letters sent back: 1\n");
+    host.reject_job("t", &[]);
+    host.succeeds("topic delete t --yes");
+    host.succeeds("queue create t");
+    host.reject_job("t", &[]);
+
+    host.succeeds("topic undelete t --as old --yes");
     assert_eq!(host.succeeds("queue redrive old"), "dead letters sent back: 1\n");
+    assert_eq!(host.succeeds("queue redrive old"), "dead letters sent back: 0\n");
+    assert_eq!(host.succeeds("queue redrive t"), "dead letters sent back: 1\n");
 }
 
 #[test]
