@@ -151,6 +151,8 @@ pub struct Restored {
     pub metadata: State,
     /// The partitions at the restore point, without their offset jumps.
     pub partitions: BTreeMap<PartitionId, PartitionBounds>,
+    /// The last stable offsets of the partitions that had an open transaction at the restore point.
+    pub stable_ends: BTreeMap<PartitionId, Offset>,
     pub mended: Mended,
     pub offset_jumps: OffsetJumps,
     /// The later restore points that were unusable, newest first.
@@ -267,7 +269,11 @@ async fn copy_point(
     let all = metadata.stored_topics().flat_map(|topic| topic.partitions());
     let mut partitions: BTreeMap<_, _> =
         all.map(|(id, _)| (id, PartitionBounds::default())).collect();
+    let mut stable_ends = BTreeMap::new();
     for lane in &chosen.lanes {
+        for (partition, first) in lane.open_transactions() {
+            stable_ends.entry(partition).and_modify(|end| *end = first.min(*end)).or_insert(first);
+        }
         let is_assigned = |(id, _): &(PartitionId, _)| !metadata.is_former_lane(*id, lane.lane());
         partitions.extend(lane.partitions().filter(is_assigned));
     }
@@ -302,6 +308,7 @@ async fn copy_point(
         time,
         metadata,
         partitions,
+        stable_ends,
         mended,
         offset_jumps,
         passed_over,

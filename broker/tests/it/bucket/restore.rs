@@ -116,6 +116,15 @@ fn lost_cluster_returns_with_records_users_offsets_jobs_and_whole_transactions()
         "{report}"
     );
 
+    // A copy of the later records must begin with the open transaction, which the old cluster may have committed.
+    let ends = fs::read_to_string(root.join("a/restore.report")).unwrap();
+    let ends_of = |start: &str| -> Vec<u64> {
+        let rows = ends.lines().filter_map(|line| line.strip_prefix(start));
+        rows.map(|row| row.split(' ').next().unwrap().parse().unwrap()).collect()
+    };
+    let (open, closed) = (ends_of("orders 0 "), ends_of("orders 3 "));
+    assert_eq!((open[0] - open[1], closed[0] - closed[1]), (1, 0), "{ends}");
+
     let mut config = Config { data: vec![root.join("a"), root.join("b")], ..small_config(root) };
     assert!(matches!(Broker::start(config.clone()), Err(StartError::KeyMissing { .. })));
     config.security.key = old.join("cluster.key");

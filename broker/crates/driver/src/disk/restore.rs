@@ -267,13 +267,20 @@ fn finish(
 
 fn full_report(restored: &Restored) -> String {
     let mut text = String::from("TOPIC PARTITION END FIRST_NEW_OFFSET\n");
+    let mut stable = String::from("\nTOPIC PARTITION STABLE_END\n");
     for topic in restored.metadata.topics().values() {
         for (index, (id, _)) in topic.partitions().enumerate() {
             let end = restored.partitions.get(&id).map_or(0, |bounds| bounds.next_offset.0);
             let first_new = restored.offset_jumps.range(topic, Offset(end)).end;
             text += &format!("{} {index} {end} {first_new}\n", topic.name);
+            stable += &format!(
+                "{} {index} {}\n",
+                topic.name,
+                restored.stable_ends.get(&id).map_or(end, |it| it.0)
+            );
         }
     }
+    text += &stable;
 
     if !restored.defects.is_empty() {
         let list = describe_defects(&restored.defects, &restored.metadata, usize::MAX);

@@ -216,6 +216,18 @@ impl LaneRestore {
         })
     }
 
+    /// The first offset of each undecided transaction in each of its partitions, at the cut.
+    pub fn open_transactions(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
+        let open = self
+            .state
+            .transactions
+            .unfinished
+            .iter()
+            .filter(|transaction| transaction.outcome.is_none());
+        open.flat_map(|transaction| &transaction.spans)
+            .map(|(partition, span)| (*partition, span.start))
+    }
+
     /// Brings back the partition's records that were trimmed or had expired since the previous restore point.
     pub fn undo_trim(&mut self, partition: PartitionId) {
         if let Ok(at) = self.position_of(partition) {
