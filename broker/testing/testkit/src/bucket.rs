@@ -76,7 +76,6 @@ fn check_lists_and_deletions(execute: &mut impl FnMut(BucketRequest) -> BucketRe
     assert_eq!(list(execute, "lanes/20"), [("object".into(), 4)]);
 }
 
-/// The sorted names in a folder, with their sizes.
 /// The sorted names and sizes from all pages of a listing.
 pub fn list(
     execute: &mut impl FnMut(BucketRequest) -> BucketResult,
