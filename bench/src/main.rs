@@ -48,7 +48,9 @@ fn main() -> ExitCode {
         .with_max_level(level.unwrap_or(tracing::Level::ERROR))
         .with_writer(io::stderr)
         .init();
-    match run(Arguments::parse().command) {
+    let arguments: Arguments =
+        corelog_manual::parse_arguments().unwrap_or_else(|error| error.exit());
+    match run(arguments.command) {
         Ok(status) => status.into(),
         Err(error) => {
             eprintln!("corelog-bench: {error:#}");

@@ -213,9 +213,6 @@ fn config_text(hosts: &[String], data: &[PathBuf]) -> Result<String, ConfigError
 /// directory.
 pub(crate) fn absolute_list(paths: &[PathBuf]) -> Result<String, ConfigError> {
     let quoted = |path: &PathBuf| match std::path::absolute(path) {
-        _ if path.starts_with("~") => {
-            Err(ConfigError(format!("{path:?}: write the full path instead of ~.")))
-        }
         Ok(absolute) => Ok(serde_json::Value::from(absolute.to_string_lossy()).to_string()),
         Err(error) => Err(ConfigError(format!("{path:?} is not a usable path ({error})."))),
     };

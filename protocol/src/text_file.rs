@@ -1,12 +1,12 @@
 //! Reads the text files that users bring: settings, profiles, tokens, PEM and scenarios.
 //!
-//! The text must be UTF-8. A byte order mark and CRLF line endings make no difference, and no other encoding is guessed.
+//! The text must be UTF-8. A byte order mark and the kind of line ending make no difference, and no other encoding is guessed.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
-/// What Windows editors put at the start of a UTF-8 file.
+/// The byte order mark, which Windows editors put at the start of a UTF-8 file.
 pub const BYTE_ORDER_MARK: &str = "\u{feff}";
 
 /// The largest file. Only revocation lists and traces come close.
@@ -33,13 +33,13 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0')).ok_or_else(|| {
         io::Error::new(ErrorKind::InvalidData, "the file is not UTF-8 text: save it as UTF-8")
     })?;
-    Ok(text.trim_start_matches(BYTE_ORDER_MARK).replace("\r\n", "\n"))
+    Ok(text.trim_start_matches(BYTE_ORDER_MARK).replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// The blocks of a PEM file that a reader wants. One file may have both a certificate and its key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PemPart {
-    /// The private keys.
+    /// Private keys.
     Keys,
     /// Everything but keys and their parameters.
     Public,
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn file_from_windows_reads_like_a_clean_one_and_other_encodings_are_named() {
-        assert_eq!(decode(b"\xef\xbb\xbfa = 1\r\nb = 2").unwrap(), "a = 1\nb = 2");
+        assert_eq!(decode(b"\xef\xbb\xbfa = 1\r\nb = 2\rc").unwrap(), "a = 1\nb = 2\nc");
         for other in [&b"\xff\xfea\0"[..], b"a\0b\0", b"gr\xf6\xdfe"] {
             assert!(decode(other).unwrap_err().to_string().contains("not UTF-8"));
         }

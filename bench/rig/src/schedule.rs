@@ -158,6 +158,10 @@ pub fn parse_trace(text: &str) -> Result<Vec<u64>> {
         let Ok(seconds @ 0.0..f64::INFINITY) = line.parse::<f64>() else {
             bail!("line {number}: `{line}` is not a time in seconds");
         };
+        ensure!(
+            seconds < 1e9,
+            "line {number}: {line} looks like a Unix time: count the seconds from the trace's start"
+        );
         // Round the value, so that writing a trace and reading it back yields the same times.
         let time = (seconds * SECOND).round() as u64;
         let is_in_order = times.last().is_none_or(|last| *last <= time);
@@ -255,6 +259,7 @@ mod tests {
         assert_eq!(error("0\nsoon\n"), "line 2: `soon` is not a time in seconds");
         assert_eq!(error("1\n-1"), "line 2: `-1` is not a time in seconds");
         assert_eq!(error("1\n0.5"), "line 2: 0.5 is earlier than the line before");
+        assert!(error("1799999999.5").contains("Unix time"));
         assert_eq!(error("# nothing\n"), "there is no time in it");
     }
 }

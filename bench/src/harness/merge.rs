@@ -54,10 +54,12 @@ impl FromStr for Part {
     }
 }
 
-fn parse_time(text: &str) -> Result<SystemTime, humantime::TimestampError> {
+fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
+    // A smaller number is no time of this century, but may be a date such as 20270109.
     match text.parse::<u32>() {
-        Ok(seconds) => Ok(UNIX_EPOCH + Duration::from_secs(seconds.into())),
-        Err(_) => humantime::parse_rfc3339_weak(text),
+        Ok(seconds @ 1_000_000_000..) => Ok(UNIX_EPOCH + Duration::from_secs(seconds.into())),
+        _ => humantime::parse_rfc3339_weak(text)
+            .or(Err("write 2027-01-31T12:00:00Z, or seconds since 1970, which have 10 digits")),
     }
 }
 

@@ -38,10 +38,10 @@ pub struct Arguments {
     #[arg(long, value_name = "BOUND")]
     objective: LatencyBound,
     /// Lowest rate, per second
-    #[arg(long, default_value_t = 1_000.0)]
+    #[arg(long, default_value_t = 1_000.0, value_parser = corelog_admin::units::decimal)]
     from: f64,
     /// Highest rate, per second
-    #[arg(long, default_value_t = 2_000_000.0)]
+    #[arg(long, default_value_t = 2_000_000.0, value_parser = corelog_admin::units::decimal)]
     to: f64,
     /// Precision of the result, in percent
     #[arg(long, default_value_t = 5.0)]

@@ -131,15 +131,33 @@ fn parse_bytes(text: &str) -> Result<Bytes, String> {
     if text == "unlimited" {
         return Ok(Bytes { bytes: 0 });
     }
-    match text.parse::<ByteSize>() {
-        // The dot of 500.000 separates thousands in many countries.
-        _ if text.contains('.') && text.parse::<f64>().is_ok() => {
-            Err("write a number of bytes without a dot".into())
-        }
-        Ok(ByteSize(0)) => Err("use 1 byte or more, or \"unlimited\"".into()),
-        Ok(ByteSize(bytes)) => Ok(Bytes { bytes }),
-        Err(_) => Err("use a number of bytes, as in 1048576, 500MiB or 10GiB".into()),
+    match size(text)? {
+        ByteSize(0) => Err("use 1 byte or more, or \"unlimited\"".into()),
+        ByteSize(bytes) => Ok(Bytes { bytes }),
     }
+}
+
+/// Parses a size: `1048576`, `500MiB`, `1.5GB`.
+pub fn size(text: &str) -> Result<ByteSize, String> {
+    // The dot of 500.000 separates thousands in many countries.
+    if text.contains('.') && text.parse::<f64>().is_ok() {
+        return Err("write a number of bytes without a dot".into());
+    }
+    text.parse().map_err(|_| "use a number of bytes, as in 1048576, 500MiB or 10GiB".into())
+}
+
+/// Parses a number that may have a fraction, but refuses one whose dot may separate thousands, as in `10.000`.
+pub fn decimal(text: &str) -> Result<f64, String> {
+    if text
+        .split_once('.')
+        .is_some_and(|(whole, fraction)| fraction.len() == 3 && !whole.starts_with('0'))
+    {
+        return Err(
+            "write thousands without a dot, and a fraction with more or fewer than three digits"
+                .into(),
+        );
+    }
+    text.parse().map_err(|_| "use a number, as in 10000 or 0.5".into())
 }
 
 impl FromStr for Text {
@@ -313,6 +331,8 @@ mod tests {
         assert_eq!("unlimited".parse(), Ok(Bytes { bytes: 0 }));
         assert!("0".parse::<Bytes>().is_err());
         assert!("many".parse::<Bytes>().is_err());
+        assert!(size("100.5").is_err() && decimal("10.000").is_err());
+        assert_eq!(["10000", "0.125", "2.5"].map(decimal), [10_000.0, 0.125, 2.5].map(Ok));
         assert_eq!(r"\t".parse(), Ok(Text(b"\t".to_vec())));
         assert_eq!(r"\\:".parse(), Ok(Text(b"\\:".to_vec())));
         assert_eq!(r"\r\n\0\xfE".parse(), Ok(Text(b"\r\n\0\xfe".to_vec())));

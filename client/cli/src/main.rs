@@ -33,7 +33,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use arguments::{Arguments, Command};
-use clap::{CommandFactory, Parser};
+use clap::CommandFactory;
 use context::Context;
 use corelog::access::Operation;
 use failure::{Exit, Failure, Result};
@@ -43,7 +43,7 @@ use output::Output;
 fn main() -> ExitCode {
     queue::guard::serve_if_asked();
     corelog_manual::write_if_asked(Arguments::command);
-    let arguments = match Arguments::try_parse() {
+    let arguments = match corelog_manual::parse_arguments::<Arguments>() {
         Ok(arguments) => arguments,
         Err(error) if error.use_stderr() && std::env::args_os().any(|it| it == "--json") => {
             let failure = Failure::new(Exit::Input, error.to_string().trim_end());

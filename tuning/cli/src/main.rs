@@ -49,7 +49,8 @@ enum Command {
 
 fn main() -> ExitCode {
     corelog_manual::write_if_asked(Command::command);
-    run(Command::parse()).unwrap_or_else(|error| {
+    let command = corelog_manual::parse_arguments().unwrap_or_else(|error| error.exit());
+    run(command).unwrap_or_else(|error| {
         text::warn(&error.to_string());
         ExitCode::from(2)
     })

@@ -23,13 +23,13 @@ const WARM_UP_SECONDS_MAX: f64 = 3.0;
 #[command(next_help_heading = "Load")]
 pub struct LoadOptions {
     /// Records per second across all producers, evenly spaced (default: 1000)
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = corelog_admin::units::decimal)]
     rate: Option<f64>,
     /// Keep this many records in flight instead of sending at a fixed rate. This measures throughput, but not latency
     #[arg(long, value_name = "N", conflicts_with = "rate")]
     in_flight: Option<u32>,
     /// Length of a record's value, such as 200 or 1KiB (default: 100)
-    #[arg(long)]
+    #[arg(long, value_parser = corelog_admin::units::size)]
     size: Option<ByteSize>,
     /// Fill the values from this file, after a 24-byte id. --size then defaults to the file's mean line length, or to
     /// the file's total size if it is binary
@@ -137,6 +137,10 @@ impl LoadOptions {
             load_payload(&mut scenario, |file| Ok(std::fs::read(file)?))?;
         }
         if self.payload.is_some() && self.size.is_none() {
+            ensure!(
+                !matches!(scenario.payload[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]),
+                "the payload is UTF-16 text: save it as UTF-8, or send its bytes unchanged with a --size"
+            );
             // Text in any single-byte encoding has lines, and a zero byte marks a binary file.
             let lines = scenario.payload.split_inclusive(|byte| *byte == b'\n').count();
             let lines = if scenario.payload.contains(&0) { 1 } else { lines };

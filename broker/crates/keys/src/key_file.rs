@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use corelog_protocol::scram::{Mechanism, Verifier};
-use corelog_protocol::secret::{ExposeSecret, SecretString};
+use corelog_protocol::secret::{ExposeSecret, SecretSlice, SecretString};
 use rustls::pki_types::DnsName;
 use serde::{Deserialize, Serialize};
 
@@ -79,7 +79,11 @@ pub(crate) fn encode(key: &ClusterKey) -> SecretString {
 /// Parses the content of a key file. The error is a fixed string, because the parser's own error would quote a line of
 /// the secret.
 pub(crate) fn decode(content: &[u8]) -> Result<ClusterKey, &'static str> {
-    let table: toml::Table = toml::from_slice(content).map_err(|_| "it is not valid TOML")?;
+    // A key that was pasted into YAML is often indented, which the PEM in its strings must not be.
+    let lines = content.split_inclusive(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_start);
+    let content = SecretSlice::from(lines.collect::<Vec<_>>().concat());
+    let table: toml::Table =
+        toml::from_slice(content.expose_secret()).map_err(|_| "it is not valid TOML")?;
     match table.get("format").and_then(toml::Value::as_integer) {
         Some(format) if format == i64::from(FORMAT) => {}
         Some(_) => return Err("another version of corelogd has written it"),

@@ -1,10 +1,11 @@
-//! Generates a program's man pages and shell completions from its command-line definition.
+//! Parses a program's command line, and generates its man pages and shell completions from the same definition.
 //!
 //! `broker/deploy/package` runs each program with `--write-manual FOLDER DATE`. The option is not part of that
 //! definition, so help texts and completions do not offer it.
 //!
 //! Tests use [`mod@reference`] to keep the book's reference pages up to date.
 
+mod arguments;
 mod commands;
 mod page;
 pub mod reference;
@@ -14,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::exit;
 use std::{env, fs, io};
 
+pub use arguments::parse_arguments;
 use clap::Command;
 use clap_complete::Shell;
 

@@ -85,7 +85,7 @@ impl DerefMut for Buffer {
 
 impl Drop for Allocation {
     fn drop(&mut self) {
-        // Without a reactor, the ring is gone, and its table with it.
+        // If the reactor has been dropped, so has the ring with its table of registered buffers.
         if let Some(index) = self.ring_index.get()
             && let Some(reactor) = Reactor::try_current()
             && let Some(ring) = reactor.ring()

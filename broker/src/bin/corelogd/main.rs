@@ -136,7 +136,8 @@ struct Arguments {
 
 fn main() {
     corelog_manual::write_if_asked(Arguments::command);
-    let arguments = Arguments::parse();
+    let arguments: Arguments =
+        corelog_manual::parse_arguments().unwrap_or_else(|error| error.exit());
     if let Some(tool) = &arguments.tool {
         // A tool prints its own results, apart from the progress of its bucket requests.
         let lines =

@@ -81,8 +81,8 @@ pub enum Tool {
         #[arg(long, value_name = "HOST[:PORT]")]
         address: Option<String>,
         /// Output folder. A subfolder is created in it for each new broker.
-        #[arg(long, default_value = "", hide_default_value = true, value_parser = |text: &str| text.parse::<PathBuf>())]
-        folder: PathBuf,
+        #[arg(long)]
+        folder: Option<PathBuf>,
         /// Shows the steps, without writing anything.
         #[arg(long)]
         dry_run: bool,
@@ -152,7 +152,7 @@ impl Tool {
                     data,
                     address: address.as_deref(),
                     hosts,
-                    folder,
+                    folder: folder.as_deref().unwrap_or(Path::new("")),
                 })?;
                 if !dry_run {
                     plan.write()?;

@@ -85,7 +85,15 @@ impl Input {
                 return Err(Failure::new(Exit::Input, format!("line {number} of {} is binary data or UTF-16 text", self.name))
                     .fix(r"save it as UTF-8, or send its bytes unchanged with --delimiter '\n' or --format raw"));
             }
+            let is_whole_input = number == 1 && read == line.len();
             line.pop_if(|last| *last == b'\r');
+            if is_whole_input && line.contains(&b'\r') {
+                return Err(Failure::new(
+                    Exit::Input,
+                    format!("the lines of {} end with a carriage return alone", self.name),
+                )
+                .fix(r"use --delimiter '\r', or send it as one record with --format raw"));
+            }
             // `cat` of several files leaves their marks on later lines.
             if line.starts_with(BYTE_ORDER_MARK.as_bytes()) {
                 line.drain(..BYTE_ORDER_MARK.len());

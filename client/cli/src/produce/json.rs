@@ -44,9 +44,18 @@ impl JsonRecord {
             return Err("`partition` is missing".into());
         }
         let headers: Vec<Object> = take(&mut object, "headers")?.unwrap_or_default();
+        // Only an export has offsets, and it keeps whatever timestamps its records had.
+        let timestamp_ms = take(&mut object, "timestamp_ms")?;
+        let has_other_unit =
+            matches!(timestamp_ms, Some(1_000_000_000..10_000_000_000 | 10_000_000_000_000_i64..));
+        if has_other_unit && !object.contains_key("offset") {
+            return Err(
+                "`timestamp_ms` must be in milliseconds since 1970, which have 13 digits".into()
+            );
+        }
         let record = Self {
             partition,
-            timestamp_ms: take(&mut object, "timestamp_ms")?,
+            timestamp_ms,
             key: take_bytes(&mut object, "key")?,
             value: take_bytes(&mut object, "value")?,
             headers: headers.into_iter().map(header).collect::<Result<_, _>>()?,

@@ -387,9 +387,14 @@ impl Config {
         within!(log.lanes_per_shard_max, 1, u64::from(LANES_PER_SHARD_MAX));
         within!(log.commits_in_flight, 1, WRITE_GROUPS_IN_FLIGHT_MAX as u64);
         // No shell expands a path from a file, so the broker would create a folder named ~.
-        if let Some(path) = self.data.iter().find(|path| path.starts_with("~")) {
+        if let Some(path) = self
+            .data
+            .iter()
+            .chain([&self.cluster.marker])
+            .find(|path| path.iter().any(|part| part == "~"))
+        {
             return Err(ConfigError(format!(
-                "`data` has {}: write the full path instead of ~.",
+                "`data` or `cluster.marker` has {}: write the full path instead of ~.",
                 path.display()
             )));
         }

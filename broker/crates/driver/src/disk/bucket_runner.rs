@@ -33,7 +33,8 @@ pub(crate) fn run<T>(bucket: &Bucket, work: impl Future<Output = T>) -> T {
 
 #[derive(Default)]
 struct Runner {
-    /// Until a request has succeeded, a store that does not answer is more likely a wrong setting than an outage.
+    /// Whether any request has succeeded. Before that, an unreachable store probably has a wrong address, so it is not
+    /// retried.
     has_succeeded: bool,
     pages: u64,
     listed_objects: usize,

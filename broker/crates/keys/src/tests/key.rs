@@ -93,3 +93,14 @@ fn missing_empty_or_foreign_key_keeps_the_former_one() {
     keyring.reload(SystemTime::now());
     assert_eq!((keyring.problems(), keyring.key_version()), (vec![], 0));
 }
+
+#[test]
+fn indented_key_reads_like_the_original() {
+    let folder = tempfile::tempdir().unwrap();
+    let (path, key) = (folder.path().join("cluster.key"), new_key());
+    key.save(&path).unwrap();
+    let indented = fs::read_to_string(&path).unwrap().replace('\n', "\n    ");
+
+    let parsed = ClusterKey::parse(&path, indented.as_bytes()).unwrap();
+    assert_eq!(parsed.authorities_pem(), key.authorities_pem());
+}

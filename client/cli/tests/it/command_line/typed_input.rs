@@ -33,6 +33,25 @@ fn text_file_from_windows_gives_the_records_of_a_clean_one_unless_a_delimiter_is
 }
 
 #[test]
+fn input_that_would_be_misread_is_refused_with_its_cause() {
+    let Some(host) = Host::start() else { return };
+    host.ok(&["topic", "create", "a"], "");
+    let json = ["produce", "a", "--format", "json"];
+    for (arguments, input, cause) in [
+        (&json[..2], "one\rtwo\r", "carriage return"),
+        (&json, r#"{"value":"v","timestamp_ms":1799999999}"#, "milliseconds"),
+        (&json, r#"{"value":"v","timestamp_ms":1799999999000000}"#, "milliseconds"),
+        (&["produce", "a", "--file=~/records"], "", "instead of ~"),
+    ] {
+        let ran = host.feed(arguments, input.as_bytes());
+        assert!(ran.code == Some(2) && ran.stderr.contains(cause), "{input}: {}", ran.stderr);
+    }
+
+    host.ok(&json, r#"{"value":"exported","timestamp_ms":1799999999,"offset":7}"#);
+    assert_eq!(host.ok(&["consume", "a"], ""), "exported\n");
+}
+
+#[test]
 fn name_of_a_group_is_quoted_in_advice_and_cannot_control_the_terminal() {
     let Some(host) = Host::start() else { return };
     host.ok(&["topic", "create", "orders"], "");
