@@ -1,4 +1,5 @@
-//! A load test as a TOML file. `bench/README.md` explains every key; an unknown key is an error.
+//! A load test as a TOML file. An unknown key is an error. The doc comments of the keys are written for users, because
+//! `broker/docs/reference/scenario-keys.md` is generated from them.
 
 use std::sync::Arc;
 
@@ -14,30 +15,38 @@ use crate::schedule::Plan;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// A one-line title for the report.
+    /// A one-line title for the report. Required.
     pub title: String,
-    /// Purpose of the scenario.
+    /// The purpose of the scenario, which appears in the report.
     #[serde(default)]
     pub about: String,
-    /// How long records are sent. If infinite, sending continues until a command stops the run.
+    /// How long records are sent, including the warm-up. Required.
+    // If infinite, which no file may ask for, sending continues until a command stops the run.
     pub seconds: f64,
-    /// Records in this initial period are sent and verified, but excluded from the results.
+    /// Records in this initial period are sent and verified, but excluded from the results. The default is 0.
     #[serde(default)]
     pub warm_up_seconds: f64,
+    /// When records are sent. Required.
     pub schedule: Plan,
-    /// Files from release 0.4.0 call this section `messages`.
+    /// The records and their producers. The section may also be called `messages`.
     #[serde(default, alias = "messages")]
     pub records: Records,
+    /// The topics that the run creates.
     #[serde(default)]
     pub topics: Topics,
+    /// The consumers. By default, a single consumer reads and verifies every record.
     #[serde(default)]
     pub readers: Readers,
+    /// Adds a noisy neighbour, which is not measured itself. It needs a single broker without authentication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub neighbour: Option<Neighbour>,
+    /// The brokers that the bench starts.
     #[serde(default)]
     pub broker: Brokers,
+    /// The faults to inject. They must be listed in chronological order, and must not overlap.
     #[serde(default)]
     pub faults: Vec<Fault>,
+    /// The noise limits. If the machine exceeds any of them, the report says NOISY.
     #[serde(default)]
     pub bounds: Bounds,
     /// Send times of a replayed trace, in ns.
@@ -55,7 +64,8 @@ pub struct Records {
     pub bytes: usize,
     /// Number of distinct keys per producer, or 0 for records without a key.
     pub keys: u64,
-    /// The durability level. It must not be `none`, because that level has no acknowledgments to measure.
+    /// The durability level: `quorum_durable`, `quorum_memory`, `leader_durable` or `leader_memory`. It must not be
+    /// `none`, because that level has no acknowledgments to measure.
     #[serde(with = "by_name")]
     pub level: Durability,
     /// Number of producers. They take turns sending, and the order of each producer's records is preserved.
@@ -69,12 +79,18 @@ pub struct Records {
     pub spin_us: u64,
     /// Number of sender threads. An equal number of consumers divide up the partitions and verify them.
     pub threads: u32,
+    /// The compression codec: `none`, `gzip`, `snappy`, `lz4` or `zstd`.
     #[serde(with = "by_name")]
     pub compression: Compression,
-    /// The source of the value bytes. If `None`, they are random.
+    /// The source of the values, which by default are random bytes and do not compress.
+    /// `{ random_share = 0.5, variants = 1000 }` generates 1,000 different values that are half random bytes and half
+    /// zeros. `{ file = "orders.jsonl" }` cuts a file into consecutive values, and starts again at its end, so the file
+    /// should hold more records than fit into one batch. The run saves a copy of the file with its results. In every
+    /// case, the first 24 bytes of a value identify the record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<Payload>,
-    /// Settings for the driver's client library, using that library's names.
+    /// Settings of the client library: the config fields of Corelog's Rust client or, with the Kafka driver, librdkafka
+    /// properties such as `"batch.size" = 65536`. An unknown setting is an error.
     #[serde(skip_serializing_if = "toml::Table::is_empty")]
     pub client: toml::Table,
 }
@@ -110,12 +126,13 @@ mod by_name {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Topics {
+    /// Number of topics.
     pub count: u32,
     /// Partitions of each topic.
     pub partitions: u32,
-    /// Retention per partition, or 0 for unlimited.
+    /// Size limit of each partition, or 0 for unlimited.
     pub retention_mib: u64,
-    /// Retention by age, or `None` for unlimited.
+    /// How long records are retained. The default is unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention_seconds: Option<u32>,
     /// The pool of reserved cores that serves the topics. The pool must be defined by the brokers or their layout.
@@ -126,7 +143,9 @@ pub struct Topics {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Readers {
-    /// If set, the records are verified by a group's members or a queue's workers rather than by a single consumer.
+    /// Replaces the consumer that verifies the records with a consumer group, `{ group = "g", members = 3 }`, or with a
+    /// work queue, `{ queue = "q", workers = 3 }`. If a record is delivered more than once, only its first delivery
+    /// counts. Queues require Corelog's own protocol.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shared: Option<SharedReading>,
     /// Number of consumers that read everything from the beginning, in addition to the verifying consumer.
@@ -134,13 +153,17 @@ pub struct Readers {
     /// When the catch-up consumers start.
     pub catch_up_at_seconds: f64,
     /// Number of additional consumers, besides the verifying one. Each tails all partitions for the whole run.
+    /// Their bytes and offsets are checked, but their end-to-end latency is not measured. The default is 0.
     #[serde(skip_serializing_if = "is_zero")]
     pub fan_out: u32,
-    /// After the run the brokers' caches are emptied, and a new consumer reads everything.
+    /// If true, the bench empties the brokers' caches after the run, and a new consumer then reads everything. To do
+    /// so, it restarts the brokers that it has started. For other brokers, it can only drop their open files from the
+    /// page cache, which empties Kafka's cache but not Corelog's. The reading time includes the client's startup,
+    /// whereas the noise check and the CPU time cover only the writing.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub backlog: bool,
     /// Processing time that every consumer spends on each record. Once sending has ended, only the backlog consumer
-    /// still spends this time.
+    /// still spends this time. The default is 0.
     #[serde(skip_serializing_if = "is_zero")]
     pub work_us: u32,
 }
@@ -157,7 +180,8 @@ pub struct Neighbour {
     pub per_second: u64,
     /// Length of a record's value.
     pub bytes: usize,
-    /// The percentage of time during which the neighbour also keeps each shard busy with lookups.
+    /// The percentage of time during which the neighbour also keeps each shard outside the pools busy with offset
+    /// lookups.
     pub busy_percent: u8,
 }
 
@@ -195,13 +219,14 @@ pub struct Brokers {
     pub count: usize,
     /// Shards per broker. 0 means half of the cores (the load uses the other half), or 1 in a cluster.
     pub shards: usize,
-    /// Whether the brokers have a cluster key. If so, the load uses TLS and logs in as a user with ACL rules.
+    /// If true, the brokers get a cluster key, and the load uses TLS and logs in as a user with ACL rules.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub secure: bool,
-    /// Limits each broker to this many disk writes per second during the run, as a cloud volume would.
+    /// Limits each broker to this many disk writes per second during the run, as a cloud volume would. Needs root.
+    /// The default is no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub write_iops: Option<u32>,
-    /// Settings as in `corelogd.toml`.
+    /// Broker settings, as in `corelogd.toml`.
     pub settings: toml::Table,
 }
 
@@ -209,12 +234,14 @@ pub struct Brokers {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fault {
+    /// The kind of fault.
     pub what: FaultKind,
+    /// When the fault begins.
     pub at_seconds: f64,
     /// Time until the fault is healed. For a join, this is the longest time that the join may go without
     /// making progress.
     pub for_seconds: f64,
-    /// The writes per second that a slow disk still allows. Only [`FaultKind::SlowDisk`] has this.
+    /// The writes per second that a slow disk still allows. Only `slow_disk` takes this key, and requires it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write_iops: Option<u32>,
 }
@@ -230,7 +257,7 @@ pub enum FaultKind {
     Kill,
     /// Adds a new broker, and then rebalances the cluster.
     Join,
-    /// Limits one broker's disk to [`Fault::write_iops`]. All disk faults of a run hit the same broker: the one that
+    /// Limits one broker's disk to `write_iops`. All disk faults of a run hit the same broker: the one that
     /// leads the first partition when the first of them begins.
     SlowDisk,
     /// Holds back all disk writes of that broker.
@@ -260,11 +287,12 @@ impl FaultKind {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Bounds {
-    /// Time stolen by the hypervisor.
+    /// CPU time stolen by the hypervisor.
     pub steal_percent: f64,
     /// CPU time of other programs. Unknown if the bench did not start the brokers.
     pub others_percent: f64,
-    /// 99th percentile of how late a sleeping thread wakes up.
+    /// 99th percentile of how late a sleeping thread wakes up. It is ignored if the run itself uses at least a quarter
+    /// of the CPUs, because the run may then have caused the delay.
     pub jitter_us: u64,
 }
 

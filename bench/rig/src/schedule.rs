@@ -10,17 +10,18 @@ const SECOND: f64 = 1e9;
 /// Intended send times, ascending.
 pub type Schedule = Box<dyn Iterator<Item = u64> + Send>;
 
-/// The `[schedule]` section of a scenario.
+/// The `[schedule]` section of a scenario. The reference page of scenario keys shows the comments of the variants.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Plan {
-    /// Records are sent at equal intervals.
+    /// Sends `per_second` records each second, at equal intervals.
     Constant { per_second: f64 },
-    /// Independent random arrivals.
+    /// Independent random arrivals, with a mean rate of `per_second`.
     Poisson { per_second: f64 },
-    /// The rate rises from one value to another in equal steps.
+    /// The rate changes from `from_per_second` to `to_per_second`, in `steps` equal steps.
     Step { from_per_second: f64, to_per_second: f64, steps: u32 },
-    /// A constant rate that temporarily rises to a multiple of itself. With `every_seconds`, the spike repeats.
+    /// A constant rate of `per_second`, which is multiplied by `times` during a spike that begins at `at_seconds` and
+    /// lasts `for_seconds`. With `every_seconds`, the spike repeats.
     Spike {
         per_second: f64,
         times: f64,
@@ -29,10 +30,11 @@ pub enum Plan {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         every_seconds: Option<f64>,
     },
-    /// Times from a file: one per line, in seconds since the start.
+    /// Replays the send times in `file`: one per line, in seconds since the start. `--scale 0.1` replays the first
+    /// tenth of the trace.
     Trace { file: String },
-    /// Closed loop: a fixed number of records are in flight, and each response triggers the next record. No latency is
-    /// reported, because a slow broker would receive less load.
+    /// A closed loop: `in_flight` records are in flight, and each response triggers the next record. No response time
+    /// is reported, because a slow broker would receive less load.
     Closed { in_flight: u32 },
 }
 

@@ -1,4 +1,5 @@
-//! The parts of `layout.toml` that this tool reads. The broker validates the remaining keys.
+//! The parts of `layout.toml` that this tool reads. The broker validates the remaining keys. The doc comments of the
+//! keys are written for users, because `broker/docs/reference/layout-keys.md` is generated from them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -23,13 +24,15 @@ const SYSCTLS: [&str; 5] = [
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct Layout {
-    /// Core of each shard.
+    /// The core of each shard.
     pub cores: Vec<usize>,
     /// Number of shards. The shards use the first entries of `cores`. 0 means no limit.
     shards: usize,
-    /// The pools take the last shards, in this order.
+    /// Pools of reserved cores. They take the last shards, in this order.
     pub pools: Vec<Pool>,
+    /// Its `housekeeping_cores` run the broker's threads other than the shards.
     pub runtime: Runtime,
+    /// The host settings, which `corelog-tune apply` makes.
     pub host: HostSettings,
 }
 
@@ -45,20 +48,31 @@ pub struct Runtime {
     pub housekeeping_cores: Vec<usize>,
 }
 
-/// The host settings of a layout. A missing key leaves that setting unchanged. `tuning/README.md` explains the keys.
+/// The host settings of a layout. A missing key leaves that setting unchanged.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct HostSettings {
+    /// The directories whose disks are tuned. This does not set the broker's `data`.
     pub data: Vec<PathBuf>,
+    /// The cores for the movable interrupts of those disks and of the network cards.
     pub interrupt_cores: Vec<usize>,
+    /// The cores for the load generator of `prove`, and for your local clients.
     pub client_cores: Vec<usize>,
+    /// The cores for all other programs, and for the kernel's workers. None of them may have a shard.
     pub other_cores: Vec<usize>,
+    /// The frequency governor, on the cores of shards and interrupts.
     pub governor: Option<String>,
+    /// The exit latency of the slowest C-state that is allowed on the cores of shards and interrupts.
     pub idle_exit_us_max: Option<u64>,
+    /// The I/O scheduler of the disks, as in `/sys`.
     pub scheduler: Option<String>,
+    /// The mode of transparent huge pages, as in `/sys`.
     pub transparent_hugepages: Option<String>,
+    /// The open file limit of the broker's process.
     pub open_files: Option<u64>,
+    /// The locked memory limit of the broker's process.
     pub memlock_bytes: Option<u64>,
+    /// Kernel parameters. Only those that `plan` may write are accepted.
     pub sysctl: BTreeMap<String, u32>,
 }
 
@@ -133,4 +147,21 @@ impl Layout {
 /// Returns the path of a setting such as `vm.swappiness`.
 pub fn sysctl_path(name: &str) -> String {
     format!("proc/sys/{}", name.replace('.', "/"))
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_manual::reference::{assert_part, key_table};
+
+    use super::SYSCTLS;
+
+    #[test]
+    fn reference_of_layout_keys_is_current() {
+        const PAGE: &str = "layout-keys.md";
+        for type_name in ["Layout", "HostSettings"] {
+            let text = key_table(include_str!("layout.rs"), type_name, |_| None);
+            assert_part(PAGE, type_name, &text);
+        }
+        assert_part(PAGE, "sysctl", &SYSCTLS.map(|name| format!("- `{name}`")).join("\n"));
+    }
 }

@@ -3,6 +3,8 @@
 mod open_messaging;
 mod options;
 mod read;
+#[cfg(test)]
+mod reference;
 pub mod shipped;
 
 pub use options::{LoadOptions, at_rate, parse_pair};

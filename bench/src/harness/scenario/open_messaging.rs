@@ -1,4 +1,19 @@
-//! Reads an OpenMessaging Benchmark workload file. `bench/README.md` explains how each key is translated.
+//! Reads an OpenMessaging Benchmark workload file. The reference page of scenario keys shows the table below.
+//!
+//! | Workload key | How the bench uses it |
+//! | --- | --- |
+//! | `name`, `topics`, `partitionsPerTopic`, `messageSize` | As in OpenMessaging, with at most 100,000 topics. |
+//! | `producerRate` | A constant rate. If it is 0, use `sweep` or pass `--rate`. |
+//! | `warmupDurationMinutes`, `testDurationMinutes` | The length of the warm-up, and of the measurement after it. |
+//! | `producersPerTopic` | This many clients each send to all topics. OpenMessaging has separate clients per topic. |
+//! | `consumerPerSubscription` | This many consumers form one group for all topics. A single one joins no group. |
+//! | `subscriptionsPerTopic` | This many consumers each read every record. Several cannot be combined with a group. |
+//! | `keyDistributor` | Either no keys, or 10,000 keys per producer in a scattered order. |
+//! | `payloadFile`, `useRandomizedPayloads` | As in OpenMessaging, except for the first 24 bytes of each value. |
+//! | `randomBytesRatio`, `randomizedPayloadPoolSize` | As in OpenMessaging. |
+//! | `consumerBacklogSizeGB` above 0 | Rejected. Use a scenario with `catch_up` or `backlog` instead. |
+//! | `backlogDrainRatio` | Ignored. |
+//! | any other key | Rejected, with an error that names the key. |
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

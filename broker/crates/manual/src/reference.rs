@@ -66,6 +66,51 @@ fn with_part(page: &str, part: &str, text: &str) -> Option<String> {
     Some(format!("{before}{start}\n\n{}\n\n{END}{after}", text.trim()))
 }
 
+/// Returns a table of a struct's fields or an enum's variants, with their doc comments. `source` is the text of the file
+/// that defines the type. Names are in snake case, and fields that serde skips are left out.
+pub fn key_table(
+    source: &str,
+    type_name: &str,
+    default_of: impl Fn(&str) -> Option<String>,
+) -> String {
+    let heads = [format!("pub struct {type_name} {{"), format!("pub enum {type_name} {{")];
+    let head = heads.iter().find(|head| source.contains(head.as_str())).expect(type_name);
+    let body = source.lines().skip_while(|line| *line != head.as_str()).skip(1);
+
+    let (mut rows, mut comment, mut is_skipped) = (Vec::new(), String::new(), false);
+    for line in body.take_while(|line| *line != "}") {
+        // The fields of a variant are indented further, and so match none of the cases below.
+        let line = line.strip_prefix("    ").unwrap_or_default();
+        if let Some(words) = line.strip_prefix("///") {
+            comment += words;
+        } else if line == "#[serde(skip)]" {
+            is_skipped = true;
+        } else if line.starts_with(char::is_alphabetic) {
+            let name = line.trim_start_matches("pub ").split([':', ' ', ',']).next();
+            let key = snake_case(name.unwrap_or_default());
+            assert!(!comment.is_empty(), "`{key}` in {type_name} needs a doc comment");
+            if !is_skipped {
+                let default = default_of(&key).unwrap_or_default();
+                rows.push([format!("`{key}`"), comment.clone(), default]);
+            }
+            comment.clear();
+            is_skipped = false;
+        }
+    }
+    table(["Name", "Meaning", "Default"], rows)
+}
+
+fn snake_case(name: &str) -> String {
+    let mut snake = String::new();
+    for letter in name.chars() {
+        if letter.is_uppercase() && !snake.is_empty() {
+            snake.push('_');
+        }
+        snake.push(letter.to_ascii_lowercase());
+    }
+    snake
+}
+
 /// Returns a table followed by an empty line, or nothing if there are no rows. A column without any text is left out.
 pub fn table<const N: usize>(
     headings: [&str; N],
@@ -115,6 +160,26 @@ mod tests {
         };
         assert_eq!(with_part(&page("old"), "b", "new"), Some(page("\n\nnew\n\n")));
         assert_eq!(with_part(&page("old"), "c", "new"), None);
+    }
+
+    #[test]
+    fn key_table_has_the_documented_names_that_serde_reads() {
+        let source = [
+            "pub enum Fault {",
+            "    /// Slows",
+            "    /// a disk.",
+            "    SlowDisk {",
+            "        iops: u32,",
+            "    },",
+            "    /// Internal.",
+            "    #[serde(skip)]",
+            "    Other,",
+            "}",
+        ];
+        assert_eq!(
+            key_table(&source.join("\n"), "Fault", |_| None),
+            "| Name | Meaning |\n| --- | --- |\n| `slow_disk` | Slows a disk. |\n\n"
+        );
     }
 
     #[test]
