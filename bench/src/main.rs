@@ -34,10 +34,32 @@ enum Command {
     Harness(harness::Command),
     /// Compare the latency of durable records with the baseline, kill brokers under load, and prove that nothing is
     /// lost
+    ///
+    /// The first part sends one record at a time, then 10,000 records per second, and then keeps 4 MiB in flight. Each
+    /// figure is the median of three rounds, and `ratio` compares it with the baseline that has as many replicas. A
+    /// broker can come out slightly ahead, because the baseline is a simple server and not a physical limit. `the disk
+    /// alone` fills a new file with 1 MiB writes and a single fsync, whereas the cluster writes and fsyncs every record
+    /// three times on that one disk.
+    ///
+    /// The second part kills the leader of the busiest lane, then another broker, and finally all of them. The command
+    /// exits with 0 only if every record that was acknowledged at `quorum_durable` is still there.
     Demo(OnDisk<demo::Arguments>),
     /// Measure the baseline: the lowest latency and CPU cost that a broker could reach on this machine
     Baseline(OnDisk<baseline::Arguments>),
     /// Measure one application alone, and next to each of eleven noisy neighbours. Also works on Kafka
+    ///
+    /// This application, the victim, has one operation of each activity in flight. `produce` stores 100 durable records
+    /// per second. `group` stores, reads and commits a record, `transaction` commits one, and `job` stores, leases and
+    /// accepts one, each 25 times per second. These four are marked SLOW if their p99 is above 10 ms, and more than 3
+    /// times as high as alone. Once per second, `start` connects and uses a new transactional id and group, and `admin`
+    /// creates and deletes a topic.
+    ///
+    /// The `native` rows use Corelog's client, and the `kafka` rows use Kafka's protocol without a client library. For
+    /// those, a retriable error only adds latency, whereas a closed connection is an error. The neighbours connect from
+    /// the victim's address, and run at idle priority.
+    ///
+    /// Exits with 1 on an error, a duplicate or a lost record, or if the broker's memory exceeds its idle usage plus
+    /// 1.25 times the budgets of its shards. Latency does not affect the exit code.
     Neighbours(OnDisk<neighbours::Arguments>),
 }
 

@@ -1,5 +1,5 @@
-//! The load test harness, which runs scenarios against a broker and reports the results. `bench/README.md` explains how
-//! to use it.
+//! The load test harness, which runs scenarios against a broker and reports the results.
+//! `broker/docs/load-testing.md` explains how to use it.
 //!
 //! Four rules keep the results honest. A [schedule](corelog_rig::schedule) never waits for responses, so a slow broker
 //! receives the same load as a fast one. The rig's `results` module measures response time from the intended send time,
@@ -56,22 +56,66 @@ pub enum Command {
     ///
     /// Exits with 0 if the run passed, and with 1 if records were lost or rejected or an objective was missed. Exits
     /// with 3 if the machine or the bench may be to blame for the miss, and with 2 if the run could not be carried out.
+    ///
+    /// Ctrl-C stops the sending, verifies the records so far, and writes the report. Such a run may lack its slowest
+    /// records, so `compare` and `merge` reject it. A second Ctrl-C exits at once, and leaves the run's topics in
+    /// place.
+    ///
+    /// An objective on `reader` latency applies only to the consumer, group or queue that verifies the records. With
+    /// --consumer-work, the run must last at least ten times as long as the limit. An objective on throughput needs
+    /// --in-flight, or a --rate that is at least 2 % above the bound. Noise never excuses a throughput that falls short
+    /// of a fixed rate.
+    ///
+    /// Before an objective fails the run, the baseline is measured again for up to 10 s, and the worse measurement
+    /// counts. The baseline is ignored if the brokers run on other machines, or if it falls behind the schedule. For
+    /// brokers that are already running on this machine, pass a --dir on their disk, and --brokers 3 if they replicate.
+    ///
+    /// CORELOG_RUNTIME_IO=threads selects the thread backend, for the brokers and the baseline alike. The report names
+    /// the backend.
     Run(Box<RunArguments>),
     /// Run scenarios briefly, without a baseline or a report, and print their results as JSON
     #[command(hide = true)]
     Trial(trial::Arguments),
     /// Find the highest rate that meets an objective
+    ///
+    /// Each trial has a constant rate and new topics. A trial that misses the objective on a noisy machine is repeated
+    /// once, unless a record was lost or rejected. The output ends by saying whether noise, the bench or the baseline
+    /// may have limited the rate. The baseline is measured only once. Ctrl-C reports on the finished trials.
     Sweep(Box<sweep::Arguments>),
     /// Check whether B is worse than A, by alternating between two brokers or from stored results
     ///
     /// Exits with 0 if B is the same or better, and with 1 if it is worse or records were lost or rejected. Exits with
     /// 3 if the result is inconclusive, and with 2 if the comparison could not be carried out.
+    ///
+    /// Each measurement runs the first --seconds of the scenario, without its faults, catch-up consumers and backlog,
+    /// so make it long enough to include a spike. Disk faults are rejected. Every measurement creates new topics, and a
+    /// cluster holds at most 20,000, so neither `compare` nor `sweep` can run `ten-thousand-topics`. Ctrl-C reports on
+    /// the finished measurements.
+    ///
+    /// A difference is confirmed if the whole `overall` interval lies beyond half the threshold, or the whole `median
+    /// pair` interval beyond the threshold. The latter needs at least six pairs of measurements.
+    ///
+    /// In a stored run, each time interval counts as one measurement, and runs are paired only if they have the same
+    /// schedule and length. The report lists their differences in scenario, commit, build and machine. Its figures can
+    /// differ by 1 % from those of `run`, because intervals are stored with two significant digits.
     Compare(Box<compare::Arguments>),
     /// Run a scenario against Corelog's native port, its Kafka port and your Kafka, and write one report
+    ///
+    /// The report gives the median and range of each metric over the rounds. Kafka is measured with `flush.messages=1`,
+    /// and with its own defaults. The settings of Redis and NATS decide whether they fsync. Each measurement creates
+    /// and deletes its own topics, whose replication factor is the scenario's number of brokers, but at most 3.
+    ///
+    /// The clients connect without TLS or SASL, and only disk faults are allowed. A request that fails or times out
+    /// fails the comparison, unless the scenario limits disks. In that case, the report counts such records, and leaves
+    /// them out of the latencies.
     BesideKafka(beside_kafka::Arguments),
     /// Draw stored results of `beside-kafka` as one chart
     Chart(beside_kafka::chart::Arguments),
     /// Merge the runs of several machines into one report
+    ///
+    /// The histograms are added up, so the percentiles cover all records. A part that is missing, is given twice, or
+    /// has another load or start time is an error. Each bench reads its own records, so clock skew only shifts the time
+    /// series. A merged result has no baseline.
     Merge(merge::Arguments),
     /// Regenerate the report of a stored result
     Page {
