@@ -30,16 +30,39 @@ use error::Result;
 #[command(after_help = "Usual order: inspect, probe, plan, prove default layout.toml, apply.")]
 enum Command {
     /// Show this host's problems, worst first. Exits with 1 if the broker cannot run
+    ///
+    /// After `probe`, each property whose effect it could measure has a `measured` line. The effect of the I/O
+    /// scheduler and of sysctls shows only in `prove --with-host`. Like every command, this one exits with 2 if it
+    /// fails itself.
     Inspect(inspect::Arguments),
     /// Measure disk, cores and network, and write capacity.toml
+    ///
+    /// Durable writes of 4 KiB to 1 MiB are measured with the broker's I/O backend, with fdatasync and with O_DSYNC,
+    /// and with 1 and 4 in flight, on written, preallocated and growing files. The probe reports an fsync that is
+    /// faster than the medium allows. It also measures sequential and random I/O, each core's wake-up delay and
+    /// checksum rate, memory copies, messages between up to 16 cores, and one TCP connection. Finally, one shard runs
+    /// at four rates and with three record sizes.
     Probe(probe::Arguments),
     /// Propose a layout with a reason for every line, and write layout.toml
+    ///
+    /// Shards prefer isolated cores, then fast cores, then the NUMA node of the network card, and use SMT siblings
+    /// last. If the probe has found that the disk throttles small writes, the layout sets `log.disk_iops` to the
+    /// measured rate.
     Plan(plan::Arguments),
     /// Run a scenario alternately on two layouts, and report which is better
+    ///
+    /// Each measurement runs the first --seconds of the scenario, and injects no faults. If only one layout defines the
+    /// scenario's pool, the other broker serves those topics on its ordinary shards. --with-host leaves out resource
+    /// limits and the cores of other programs.
     Prove(prove::Arguments),
     /// List the host changes that a layout requires; make them with --yes
+    ///
+    /// The old values are first saved in /run/corelog-tune/journal.toml. If one change fails, all are rolled back,
+    /// except that an interrupt that the kernel refuses to move is just skipped.
     Apply(apply::Arguments),
     /// Restore every value that `apply` has changed
+    ///
+    /// An interrupt gets its original affinity mask back, and the kernel then picks a core within that mask.
     Revert(apply::Root),
     /// Draw cores, caches, interrupts and shards, in the terminal or as an HTML page
     Map(map::Arguments),

@@ -1,5 +1,11 @@
 //! The files of `/sys` and `/proc`, from a folder or from a recording. A missing or malformed file is an unknown value,
-//! never an error. `tuning/machines/README.md` describes the format of recordings.
+//! never an error.
+//!
+//! A recording is a TOML table that maps each path to its content:
+//!
+//! - `"-> TARGET"` is a symbolic link.
+//! - `cpu{0-3,8}` in a path stands for each of these numbers, and `{}` in the content for the same number.
+//! - `observed/` holds the results of system calls, such as an attempt to use direct I/O.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -2,6 +2,9 @@
 //!
 //! All of the topics, groups and clients may belong to a single account. The broker's health checks warn when one
 //! account holds about half of a resource, so the plan provides twice what is needed.
+//!
+//! Redpanda advises 2 GB per core. A shard reaches full speed with 256 MiB, and more memory only makes room for more
+//! groups and clients.
 
 use corelog_tuning::default_shard_bytes;
 

@@ -1,6 +1,6 @@
 //! Estimates how much of the cores, the disk and the network a load needs. The estimates are rough, so a plan fills
-//! each resource only to [`USED_SHARE_MAX`], and promises no rate and no latency. `tuning/VALIDATION.md` documents the
-//! estimation errors.
+//! each resource only to [`USED_SHARE_MAX`], and promises no rate and no latency. On a virtual machine, the
+//! throughput of one broker can change by more than a third within an hour, so no probe could predict it.
 
 use super::placement::Demand;
 use super::{Goal, Inputs, Planner};

@@ -1,5 +1,13 @@
-//! Divides the cores among interrupts, housekeeping, clients and shards. `tuning/machines/README.md` compares these
-//! rules with published advice.
+//! Divides the cores among interrupts, housekeeping, clients and shards.
+//!
+//! The order of preference for cores, and keeping other work off them, follow [Rigtorp] and Linux's
+//! `admin-guide/kernel-per-CPU-kthreads`. The rules differ from [Seastar] in two ways. Seastar runs a shard on every
+//! core without interrupts, but our shards cannot share fsyncs, so a plan has only as many as the load needs. Seastar
+//! also spreads one interrupt core in 16 over the NUMA nodes, and reserves none on a host with up to 4 cores. A plan
+//! reserves one for 16 shards, near the network card, and for latency does so on a small host too.
+//!
+//! [Rigtorp]: https://rigtorp.se/low-latency-guide/
+//! [Seastar]: https://github.com/scylladb/seastar/blob/master/scripts/perftune.py
 
 use std::cmp::Reverse;
 

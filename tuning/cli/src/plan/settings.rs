@@ -1,4 +1,9 @@
 //! Chooses the broker and host settings, each with its reason.
+//!
+//! The governor and NUMA balancing follow TuneD's profiles `latency-performance` and `network-latency`, the scheduler
+//! follows Seastar, and the minimum of open files follows Kafka. Three settings differ from TuneD. The exit latency of
+//! 10 µs, instead of 3, also allows C1E. Huge pages are `madvise` instead of `never`, which leaves them to programs
+//! that ask. Swappiness is 1 instead of 10, because direct I/O gains nothing from a page cache.
 
 use super::document::Document;
 use super::{Goal, IO_BYTES, Planner};
@@ -49,7 +54,7 @@ impl Planner<'_> {
                     bandwidth(four)
                 );
                 // With fewer than four write groups in flight, a large write group has to wait for an earlier fsync
-                // that does not include its data (`broker/docs/internals/decisions/0002`).
+                // that does not include its data.
                 match four as f64 * GAIN_MIN >= one as f64 {
                     true => (DEPTH_MAX, figures),
                     false => {

@@ -1,4 +1,4 @@
-//! `sh` stands in for the bench, so that no test depends on timing. `tuning/VALIDATION.md` has real comparisons.
+//! `sh` stands in for the bench, so that no test depends on timing. `broker/docs/benchmarks.md` has real comparisons.
 
 use serde_json::json;
 
