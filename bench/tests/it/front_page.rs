@@ -1,5 +1,5 @@
-//! Checks that the figures in the project's README match stored results, and that every document is reachable through
-//! its links. `broker/testing/install/readme` runs its commands.
+//! Checks that the figures in the README and on the benchmarks page match stored results, and that every document is
+//! reachable through the README's links. `broker/testing/install/readme` runs the README's commands.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -166,14 +166,7 @@ fn stored_results_are_those_of_the_loads_that_the_command_runs() {
     }
 }
 
-const FIRST_PAGES: [&str; 4] = [
-    "README.md",
-    "broker/docs/start/container.md",
-    "broker/docs/start/cluster.md",
-    "broker/docs/start/what-works.md",
-];
-
-/// The remaining figures in [`FIRST_PAGES`], taken from their sources.
+/// The README's figures that were not measured by the bench, taken from their sources.
 fn facts() -> Vec<String> {
     let found = |path: &str, pattern: &str| {
         let (text, pattern) = (read(path), Regex::new(pattern).unwrap());
@@ -185,22 +178,23 @@ fn facts() -> Vec<String> {
         format!("Rust {}", env!("CARGO_PKG_RUST_VERSION")),
         // The oldest kernel that is tested.
         format!("Linux {}", found("broker/testing/install/kernels", r"set -- (\S+)")),
-        found("broker/docs/internals/decisions/0039-one-build-and-one-kit.md", "So (the first .*)"),
+        // A rough guide, for which no result is stored.
+        "about 10 minutes, and the first `cargo test` about 20 more".to_owned(),
         found(".ci/targets", "(x86-64 Linux)"),
-        found(".ci/targets", "(64-bit ARM Linux)"),
-        found("broker/testing/install/container", r"kcat -b (\S+)"),
         found("broker/crates/object-store/src/lib.rs", "(S3)"),
         found("Cargo.toml", r#"license = "(.*)""#),
-        found("bench/results/beside-kafka/throughput/beside-kafka.json", r"(Kafka [\d.]+) with"),
         format!("{} cores of an {}", host["cores"], host["processor"].as_str().unwrap()),
-        // `broker/testing/install/readme` connects to Kafka's port, and finds the console's address in the broker's log.
-        format!("ports {} and 9092", defaults.listen.port()),
-        "port 9092".to_owned(),
         format!("another {} ms to detect", defaults.cluster.detect_ms),
+        // `broker/testing/install/readme` connects to Kafka's port, and finds the console's address in the broker's log.
+        "port 9092".to_owned(),
         "<http://127.0.0.1:9420/>".to_owned(),
-        found("broker/docs/operating/monitoring.md", r"(ssh -L \S+)"),
     ]
 }
+
+const NATIVE: &str = "Corelog, native port";
+const KAFKA_PORT: &str = "Corelog, Kafka port";
+const KAFKA: &str = "Kafka, as configured";
+const KAFKA_FSYNC: &str = "Kafka, flushing";
 
 /// The median over the stored rounds of one side.
 fn stored_median(load: &str, side: &str, figure: &str) -> f64 {
@@ -210,77 +204,82 @@ fn stored_median(load: &str, side: &str, figure: &str) -> f64 {
     median(rounds.iter().map(|round| round[figure].as_f64().unwrap()).collect())
 }
 
-/// The README's measured figures, in its words.
-fn measurements() -> Vec<String> {
-    let [native, redis, kafka_fsync, kafka] =
-        ["Corelog, native port", "Redis Streams", "Kafka, flushing", "Kafka, as configured"];
-    let p50 = |load, side| stored_median(load, side, "p50_ns") / 1e6;
-    let p99 = |load, side| stored_median(load, side, "p99_ns") / 1e6;
-    let read_amplification = |side| stored_median("cold-backlog", side, "disk_read_per_byte");
-    let scenario = &stored("rate-1000")["scenario"];
+/// Rounds to two significant digits, but keeps all digits before the point.
+fn rounded(value: f64) -> String {
+    let decimals = usize::from(value < 1.0) + usize::from(value < 10.0);
+    format!("{value:.decimals$}")
+}
 
-    // The last point of a round's curve is its maximum. Corelog's two ports are the first two sides.
-    let slow_disk = stored("slow-disk");
-    let ports = &slow_disk["sides"].as_array().unwrap()[..2];
-    let rounds = ports.iter().flat_map(|side| side["rounds"].as_array().unwrap());
-    let maxima = rounds.map(|round| round["curve"].as_array().unwrap().last().unwrap());
-    let handover_ns = maxima.map(|point| point[1].as_u64().unwrap()).max().unwrap();
-
+/// The median pause after a kill, in the stored failover run.
+fn failover_ms() -> f64 {
     let report = read("bench/results/failover/report.html");
     let pause = Regex::new(r"records waited up to ([\d.]+) ms").unwrap();
     let pauses_ms: Vec<f64> =
         pause.captures_iter(&report).map(|found| found[1].parse().unwrap()).collect();
     assert_eq!(pauses_ms.len(), 11);
+    median(pauses_ms)
+}
 
+/// The README's measured figures, in its words.
+fn measurements() -> Vec<String> {
+    let row = |workload: &str, load: &str| {
+        let cells = [KAFKA_PORT, KAFKA, KAFKA_FSYNC].map(|side| {
+            let ms = stored_median(load, side, "p50_ns") / 1e6;
+            let (value, unit) = if ms < 1e3 { (ms, "ms") } else { (ms / 1e3, "s") };
+            format!("{} {unit}", rounded(value))
+        });
+        format!("| {workload} | {} |", cells.join(" | "))
+    };
     vec![
-        format!(
-            "three brokers at 1,000 records/s, the median acknowledgment takes **{:.2} ms with fsync**. \
-             Kafka takes {:.2} ms without fsync, and {:.1} ms with it",
-            p50("replicated", native),
-            p50("replicated", kafka),
-            p50("replicated", kafka_fsync),
-        ),
-        format!(
-            "slows down to {} IOPS, Corelog's median stays at {:.2} ms, \
-             while that of Kafka with fsync rises to {:.1} s",
-            slow_disk["scenario"]["faults"][0]["write_iops"],
-            p50("slow-disk", native),
-            p50("slow-disk", kafka_fsync) / 1e3,
-        ),
-        format!("one broker and {} partitions", scenario["topics"]["partitions"]),
-        format!("pause for about {:.2} s", median(pauses_ms) / 1e3),
-        format!(
-            "At 16,000 records/s, Redis with fsync has a p99 of {:.1} ms, \
-             Kafka without fsync {:.1} ms, and Corelog {:.0} ms",
-            p99("rate-16000", redis),
-            p99("rate-16000", kafka),
-            p99("rate-16000", native),
-        ),
-        format!(
-            "the median is {:.2} ms, compared with {:.2} ms for Kafka without fsync, and {:.2} ms with it",
-            p50("latency", native),
-            p50("latency", kafka),
-            p50("latency", kafka_fsync),
-        ),
-        format!(
-            "reads {:.2} bytes for each byte of a cold backlog, where Kafka reads {:.2}",
-            read_amplification(native),
-            read_amplification(kafka),
-        ),
-        format!("for up to {:.1} s in our runs", handover_ns as f64 / 1e9),
+        row("three brokers, 1,000 records/s", "replicated"),
+        row("the same, with one slow disk", "slow-disk"),
+        row("one broker, 1,000 records/s", "rate-1000"),
+        row("one broker with an IOPS limit, 5,000 records/s", "iops-limit"),
+        format!("pause for about {:.2} s", failover_ms() / 1e3),
     ]
 }
 
 #[test]
-fn every_figure_of_the_first_pages_has_a_source() {
-    let text = FIRST_PAGES.map(|page| prose(Path::new(page))).concat();
+fn every_figure_of_the_readme_has_a_source() {
+    let text = prose(Path::new("README.md"));
     let markup = Regex::new(r"\]\([^)]*\)|<img [^>]*>").unwrap();
     let mut text = markup.replace_all(&text, "]").into_owned();
     for expected in facts().into_iter().chain(measurements()) {
-        assert!(text.contains(&expected), "the first pages lack:\n{expected}");
+        assert!(text.contains(&expected), "the README lacks:\n{expected}");
         text = text.replace(&expected, "");
     }
     let has_figure = |line: &&str| line.contains(|letter: char| letter.is_ascii_digit());
     let unchecked: Vec<_> = text.lines().filter(has_figure).collect();
     assert!(unchecked.is_empty(), "give this test a source for the figures in {unchecked:#?}");
+}
+
+#[test]
+fn benchmarks_page_quotes_the_stored_results() {
+    let row = |load: &str| {
+        let sides = [NATIVE, KAFKA_PORT, KAFKA, KAFKA_FSYNC];
+        let cells = sides.map(|side| rounded(stored_median(load, side, "p50_ns") / 1e6));
+        format!("| {} |", cells.join(" | "))
+    };
+    let loads = ["rate-1000", "rate-16000", "latency", "replicated", "iops-limit", "slow-disk"];
+    let p99 = |side: &str| rounded(stored_median("rate-16000", side, "p99_ns") / 1e6);
+    let amplification = |side: &str| stored_median("cold-backlog", side, "disk_read_per_byte");
+    let sentences = [
+        format!(
+            "Redis with fsync has a p99 of {} ms, Kafka without fsync {} ms, and Corelog {} ms",
+            p99("Redis Streams"),
+            p99(KAFKA),
+            p99(NATIVE),
+        ),
+        format!(
+            "reads {:.2} bytes for each byte of a cold backlog, where Kafka reads {:.2}",
+            amplification(NATIVE),
+            amplification(KAFKA),
+        ),
+        format!("{:.0} ms in the median", failover_ms()),
+    ];
+
+    let text = read("broker/docs/benchmarks.md");
+    for expected in loads.map(row).into_iter().chain(sentences) {
+        assert!(text.contains(&expected), "benchmarks.md lacks:\n{expected}");
+    }
 }

@@ -2,7 +2,8 @@
 
 Pages link to files by their relative paths, so that they read well as plain files. In the built book:
 
-- A page that SUMMARY.md lists, but that lies beside its code, appears below `repository/`.
+- The repository's README is the front page.
+- Any other page that SUMMARY.md lists, but that lies beside its code, appears below `repository/`.
 - A picture from outside is embedded in its page.
 - A link to any other file, such as source code, becomes text that has the file's path as its tooltip.
 """
@@ -22,6 +23,8 @@ CODE_OR_LINK = re.compile(
     r"^ *```.*?^ *```$|`[^`\n]+`|(?P<picture>!?)\[(?P<text>[^\[\]]*)\]\((?P<path>[^)#:\s]+)(?P<anchor>#[^)\s]*)?\)",
     re.MULTILINE | re.DOTALL,
 )
+# The README sizes its pictures with HTML.
+PICTURE_TAG = re.compile(r'(?P<start><img [^>]*?src=")(?P<path>[^":]+)')
 
 
 def chapters(items):
@@ -32,9 +35,17 @@ def chapters(items):
 
 
 def path_in_book(file):
+    # mdBook copies the first page to index.html, so its links work only if it is in the book's root.
+    if file == REPOSITORY / "README.md":
+        return Path("README.md")
     if file.is_relative_to(BOOK):
         return file.relative_to(BOOK)
     return "repository" / file.relative_to(REPOSITORY)
+
+
+def embedded(picture):
+    kind, _ = mimetypes.guess_type(picture)
+    return f"data:{kind};base64,{base64.b64encode(picture.read_bytes()).decode()}"
 
 
 def rewrite(link, page, pages):
@@ -44,12 +55,12 @@ def rewrite(link, page, pages):
     if not target.exists():
         sys.exit(f"{page} links to {link['path']}, which does not exist")
 
-    if target in pages or target.is_relative_to(BOOK):
+    is_copied = target.is_relative_to(BOOK) and target.is_file() and target.suffix != ".md"
+    if target in pages or is_copied:
         path = os.path.relpath(path_in_book(target), path_in_book(page).parent)
         return f"{link['picture']}[{link['text']}]({path}{link['anchor'] or ''})"
     if link["picture"]:
-        kind, _ = mimetypes.guess_type(target)
-        return f"![{link['text']}](data:{kind};base64,{base64.b64encode(target.read_bytes()).decode()})"
+        return f"![{link['text']}]({embedded(target)})"
     return f'<abbr title="In the repository: {target.relative_to(REPOSITORY)}">{link["text"]}</abbr>'
 
 
@@ -59,6 +70,7 @@ def main():
     for page, chapter in pages.items():
         chapter["path"] = str(path_in_book(page))
         chapter["content"] = CODE_OR_LINK.sub(lambda link: rewrite(link, page, pages), chapter["content"])
+        chapter["content"] = PICTURE_TAG.sub(lambda tag: tag["start"] + embedded(page.parent / tag["path"]), chapter["content"])
     json.dump(book, sys.stdout)
 
 
