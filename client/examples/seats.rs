@@ -1,4 +1,6 @@
-//! Books a seat at most once, however many processes run this program: `seats 12A ada`.
+//! Books a seat at most once, however many processes run this program: `seats 12A ada`. It needs a topic from
+//! `corelog topic create seats --retention forever`. It keeps trying through any outage, so a service should also begin
+//! a shutdown on SIGTERM.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -76,12 +76,7 @@ pub use thread::{
 };
 pub use unreachable::{FailedAttempt, Unreachable};
 
-/// Compile-tests the first program in the book.
+/// Compile-tests the programs in the manual's page on producers.
 #[cfg(doctest)]
-#[doc = include_str!("../../broker/docs/start/clients.md")]
-struct FirstProgram;
-
-/// Compile-tests the program in the low-latency guide.
-#[cfg(doctest)]
-#[doc = include_str!("../../broker/docs/guides/low-latency.md")]
-struct LatencyProgram;
+#[doc = include_str!("../../broker/docs/producers.md")]
+struct ProducerPrograms;

@@ -14,8 +14,10 @@ wait_for() {
 }
 
 # Prints a block of code. Arguments: a document, a heading of the second level, and the number of the block below it.
+# The empty heading stands for the text before the first one.
 code_block() {
     awk -v heading="## $2" -v wanted="$3" '
+        BEGIN { is_here = heading == "## " }
         /^## / { is_here = $0 == heading }
         /^```$/ { is_wanted = 0 }
         is_wanted { print; found = 1 }

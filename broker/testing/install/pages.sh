@@ -12,10 +12,10 @@ run_isolated() {
         unshare "${as_root[@]}" --net --pid --mount-proc --kill-child "$0" --inside "${@:2}"
 }
 
-# Argument: the page's path in the book, without `.md`.
+# Arguments: the page's path in the book, without `.md`, and its path in the repository if it lies outside the book.
 open_page() {
     step "$1"
-    page=$root/broker/docs/$1.md
+    page=$root/${2:-broker/docs/$1.md}
     : >"$scratch/used"
     mkdir -p "$scratch/$1"
     cd "$scratch/$1"

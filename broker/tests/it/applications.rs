@@ -117,7 +117,7 @@ fn polled_producer_resolves_a_record_in_a_later_poll() {
 }
 
 #[test]
-fn five_writers_of_the_book_sell_each_seat_once() {
+fn five_writers_of_the_example_sell_each_seat_once() {
     let (broker, client) = start(|builder| builder);
     client.admin().create_topic("seats", 1).unwrap();
     let book_all = |customer: &str| {
@@ -129,14 +129,6 @@ fn five_writers_of_the_book_sell_each_seat_once() {
         writers.into_iter().map(|writer| writer.join().unwrap()).sum()
     });
     assert_eq!((sold, client.read_to_end("seats").unwrap().count()), (100, 100));
-}
-
-#[test]
-fn book_prints_the_whole_seats_program() {
-    let page = include_str!("../../docs/guides/conditional-appends.md");
-    let (_, program) =
-        include_str!("../../../client/examples/seats.rs").split_once("\n\n").unwrap();
-    assert!(page.contains(program));
 }
 
 #[test]
