@@ -13,7 +13,7 @@ from ..processes import Failure, expect
 from ..results import FAILED, read_table
 from ..trial import needs
 
-PAGE = ROOT / "broker" / "docs" / "KAFKA.md"
+EXPLANATIONS = ROOT / "broker/testing/kafka/known/differences.txt"
 
 KAFKA_SETTINGS = {
     # Kafka must neither delete nor compact the records, whose timestamps are old.
@@ -50,9 +50,9 @@ def judge_differences(trial, differences):
         trial.results.add(subject, FAILED, describe(lines, differences))
     for name in sorted({name for name, _ in accepted}):
         print(f"accepted {counts[name]:>7} times: {name}")
-        with trial.test(f"the page explains {name}"):
-            if f"`{name}`" not in PAGE.read_text():
-                raise Failure(f"{PAGE.name} lacks `{name}`")
+        with trial.test(f"a comment explains {name}"):
+            if f"`{name}`" not in EXPLANATIONS.read_text():
+                raise Failure(f"{EXPLANATIONS.name} does not explain `{name}`")
 
 
 @needs(downloads.kafka, downloads.differential)

@@ -7,7 +7,7 @@ from ..processes import Process, expect, wait_until
 from ..trial import needs
 from .clients import kcat
 
-GUIDE = ROOT / "broker/docs/guides/moving-from-kafka.md"
+GUIDE = ROOT / "broker/docs/kafka-clients.md"
 PARTITIONS = 3
 RECORDS = 3000
 # MirrorMaker translates an offset by the nearest earlier pair that it has noted, and notes them less densely for older records.
