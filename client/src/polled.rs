@@ -214,7 +214,8 @@ impl PolledProducer {
     }
 
     /// Like [`close_within`](Self::close_within), with the [close timeout](crate::Builder::close_timeout).
-    /// Dropping the producer does the same, but can only log the failures.
+    /// Dropping the producer does the same, but can only log the failures. Both block, so an event loop first polls
+    /// until [`records_queued`](Self::records_queued) is 0.
     pub fn close(mut self, mut on_result: impl FnMut(u64, Result<&Report, &Error>)) {
         self.finish(self.close_timeout, &mut on_result);
     }

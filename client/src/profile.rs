@@ -1,5 +1,5 @@
 //! Profiles: a cluster's addresses, the CAs that sign its brokers' certificates, and the client's credentials, in one
-//! TOML file. The crate's README describes the file. Errors from this module never quote a value from it.
+//! TOML file. [`Profile`] describes the file. Errors from this module never quote a value from it.
 
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind, Write};
@@ -19,6 +19,29 @@ use toml::{Table, Value};
 /// println!("logged in as {}", client.login()?.principal);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+///
+/// # The file
+/// | Key | Meaning |
+/// | --- | --- |
+/// | `addresses` | bootstrap addresses, as in `["10.0.0.1:7420"]`; `Builder::address` and `CORELOG_BROKER` replace them |
+/// | `kafka_addresses` | bootstrap addresses for Kafka clients; used only by `corelog user add` |
+/// | `authorities`, `server_name` | enable TLS 1.3: the CA certificates in PEM format, and the name that every broker's certificate must contain |
+/// | `user`, `password` | log in with SCRAM-SHA-256, in which the broker must also prove that it knows the user |
+/// | `token_file` or `token` | log in with a JSON Web Token, which requires TLS |
+/// | `certificate`, `key` | a client certificate in PEM format. A password or token, if there is one, determines the identity |
+/// | `is_of_cluster_key` | true if the client certificate was issued by the cluster key |
+///
+/// # Reloading
+/// The client reads the file again before each new connection, and renews tokens on open connections. If the file is
+/// missing or invalid, it logs a warning and keeps its credentials. It holds its lock while it reads the profile and the
+/// token file, so keep both on a local file system. Changing the addresses, the user, the kind of login or the use of
+/// TLS takes a new client, and so does any change to a profile that was not loaded from a file.
+///
+/// # Failed logins
+/// `AuthRequired`, `AuthFailed`, `AccessDenied`, [`Error::Tls`](crate::Error::Tls) and
+/// [`Error::Login`](crate::Error::Login) are not retried. They immediately fail the pending records, reads and requests,
+/// and the client makes a new attempt only at the next call. Once any broker has accepted the client, however, a
+/// certificate error counts as an outage of that broker.
 #[derive(Clone, Default, Debug)]
 #[non_exhaustive]
 pub struct Profile {

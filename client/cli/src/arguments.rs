@@ -97,6 +97,9 @@ pub enum Command {
     /// Grant permissions to a user or a role.
     Grant(crate::access::Change),
     /// Revoke permissions given by `grant` or `user add`. This also applies to open connections.
+    ///
+    /// Removes exactly the rules that `grant` would add with the same options, and reports any that do not exist.
+    /// Another rule may still allow the request, so check with `acl explain`.
     Revoke(crate::access::Change),
     /// List roles, and change their members.
     Role {
@@ -203,7 +206,7 @@ pub enum ClusterCommand {
     /// Remove the data of all deleted topics from every file now. An erasure that is already running keeps its
     /// progress.
     Erase {
-        /// Erase only these lanes, as in 1,4.
+        /// Erase only these lanes, as in 1,4, and purge no deleted topics.
         #[arg(long, value_name = "LANES", value_delimiter = ',')]
         lanes: Vec<u32>,
         #[command(flatten)]

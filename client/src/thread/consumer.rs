@@ -41,6 +41,15 @@ use crate::{Error, Offset};
 /// }
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+///
+/// # Guarantees
+/// - **Committed records only,** in offset order and each once. The client verifies the checksum of every entry and
+///   batch, and reports a repeated offset or a corrupt byte as a typed error.
+/// - **Offsets have gaps** where there are transaction markers, aborted records or compacted ones, and a batch may be
+///   empty. The last offset may have no record, so detect the end of a partition with
+///   [`Client::read_to_end`](crate::Client::read_to_end) or a batch's `end_offset`.
+/// - **Decompression** runs on the calling thread, outside the client's lock, so it does not delay producers. A batch
+///   that is invalid or decompresses to more than 16 MiB fails with [`Error::Unpack`].
 #[derive(Debug)]
 pub struct Consumer {
     inner: Arc<Inner>,

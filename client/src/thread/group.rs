@@ -42,6 +42,15 @@ use crate::{Error, Offset, Position};
 /// Async code calls [`recv`](Self::recv), or uses the consumer as a `futures_core::Stream`. A dropped consumer commits
 /// and leaves the group in the background, once the in-progress records are done or dropped. [`close`](Self::close)
 /// does not wait for those records, and returns the outcome.
+///
+/// # Guarantees
+/// - **One owner per partition.** A partition is reassigned only after its owner has released it or has been removed
+///   from the group. A rebalance pauses only the partitions that move.
+/// - **A record that is not done is committed only on request:** by [`Membership::commit_offset`], a seek past it, a
+///   transaction's `commit_offsets`, or `assume_done_on_next_recv`. If it stays unfinished for a minute after a later
+///   one is done, the client logs a warning, and the cluster's health checks report the group as stuck.
+/// - **Committed offsets only advance.** A seek reads records again, but only
+///   [`Admin::reset_group`](crate::Admin::reset_group) moves a committed offset back.
 pub struct GroupConsumer {
     membership: Arc<Membership>,
     group: Arc<str>,

@@ -93,6 +93,23 @@ use crate::{
 /// println!("stored in partition {} at offset {:?}", report.partition, report.offset);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+///
+/// # Connections and failover
+/// - **Bootstrap.** One address is enough, because the brokers tell the client about each other. Several are safer,
+///   because a broker may be down, and one that is isolated or out of date does not advertise the others. If a broker
+///   has never responded at the address that it advertises, the client uses a bootstrap address that leads to the same
+///   broker.
+/// - **Failover.** If a leader changes or does not respond for half a second, the client asks the other brokers for the
+///   new leader, with a backoff of 20 ms to 1 s, and resends its unacknowledged batches. They are still stored only
+///   once. A failover restarts no timeouts.
+/// - **Dead connections.** After 0.6 s of silence with a request pending, the client sends a ping. After 1.2 s, it opens
+///   a new connection, asks the broker which batches have arrived, and resends only the missing ones. Records in flight
+///   at durability level `none` are lost.
+/// - **Outages.** The client logs one warning for each unreachable broker. Records and admin requests fail with
+///   [`Error::QuorumLost`] if no reachable broker has a quorum. A consumer returns [`Error::Unreachable`] once per
+///   delivery timeout, and resumes automatically.
+/// - **Replies are untrusted input.** The client never allocates memory based on a length that it received, and closes
+///   the connection at the first invalid reply.
 #[derive(Clone, Debug)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -285,7 +302,8 @@ impl Builder {
 
     /// Sets a latency objective: 99% of records should be delivered within this time. The client only measures latency,
     /// and does not adjust any setting to meet the objective. [`Client::objective`] returns the figures, and
-    /// [`on_objective`](Self::on_objective) reports a miss.
+    /// [`on_objective`](Self::on_objective) reports a miss. Even rare stalls miss it if they delay more than 1% of the
+    /// records.
     ///
     /// # Panics
     /// [`connect`](Self::connect) panics if the objective is zero.

@@ -34,6 +34,23 @@ const RECORDS_PER_STEP: usize = 1024;
 ///
 /// A [`tracing`] subscriber may send log lines as records, except for the lines that this client logs. A send from
 /// inside one of the client's log events returns [`Error::Full`].
+///
+/// # Guarantees
+/// - **One result per record.** Each record that `send` accepts is either acknowledged with at least the requested
+///   durability, or fails, within the delivery timeout. If no [`Delivery`] or callback has returned a failure, `flush`
+///   and `close` do.
+/// - **Idempotence.** A record is stored once, however often the client resends it, because each batch carries a random
+///   producer id and a sequence number. This does not cover level `none`, which is never retried, records that the
+///   application itself sends again, or a producer that has been idle for a day. A broker that cannot tell whether it
+///   has stored a retried batch rejects the retry rather than risk a duplicate.
+/// - **Ordering** holds even if the broker temporarily rejects some records. If a batch fails permanently, the client
+///   starts a new producer epoch and continues with the batches that follow.
+/// - **Size limits.** A batch that exceeds the topic's `max.message.bytes` is split and resent, which costs a round
+///   trip, so keep the client's batch size below that limit. A single record that exceeds it fails with
+///   `BatchTooLarge`.
+/// - **A rejected record fails alone,** such as one without a key in a compacted topic (`KeyRequired`), or with a
+///   timestamp outside the topic's range (`InvalidTimestamp`). The client resends the other records of its batch, except
+///   at level `none`.
 #[derive(Debug)]
 pub struct Producer {
     pub(super) inner: Arc<Inner>,

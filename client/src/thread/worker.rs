@@ -42,6 +42,15 @@ use crate::engine::{Ack, ConsumerId, QueueConfig, QueueError, Receipt, RequestId
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Guarantees
+/// - **At least once.** A job is redelivered until it is accepted, rejected, canceled or expired. The client retries an
+///   acknowledgment until its outcome is known.
+/// - **Leases survive broker restarts and failovers.** A delivery counts as failed only if the worker fails. A dead
+///   worker's jobs are redelivered 5 s after its connection closes. If it is only silent, or has exited while its broker
+///   was down, that takes the lease time.
+/// - **No prefetch.** A worker leases only as many jobs as the application is asking for. Each fetch waits for the fsync
+///   of its leases, so fetch short jobs with [`recv_batch`](Self::recv_batch).
 #[derive(Debug)]
 pub struct QueueWorker {
     handle: Arc<Handle>,

@@ -24,7 +24,8 @@ pub struct FileOptions {
     /// The kind of client that will read the file.
     #[arg(long, value_enum, default_value_t = Format::Corelog)]
     format: Format,
-    /// For librdkafka: where to write the cluster's public certificate. Default: a file in the current folder.
+    /// For librdkafka: where to write the cluster's public certificate. Default: a file in the current folder. To use
+    /// the settings on another host, copy this file too, and adjust `ssl.ca.location`.
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
     /// The CA that Kafka clients must trust if `tls.certificate` is set on the brokers. Give the CA's PEM file, or

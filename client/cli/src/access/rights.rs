@@ -30,6 +30,8 @@ pub struct Rights {
     #[arg(long, value_name = "GROUP")]
     group: Vec<String>,
     /// Allow working on a topic's `default` queue: Read on the topic and the queue, and Write and Create on TOPIC.dead.
+    /// For a prefix, Write and Create apply to all topics with that prefix. Creating a queue that is ordered by key
+    /// also needs --allow alter:topic:TOPIC.
     #[arg(long, value_name = "TOPIC")]
     work: Vec<String>,
     /// Be a member of a role. Built in: admin, operator and monitor.

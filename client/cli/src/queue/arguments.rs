@@ -76,7 +76,8 @@ pub enum QueueCommand {
 /// letter. After any other outcome, the job is redelivered. Ctrl-C or SIGTERM lets the running jobs finish.
 ///
 /// If a job is canceled or released, or its lease expires, its program is killed along with any processes that the
-/// program has started. The same happens if this command is killed.
+/// program has started. The same happens if this command is killed. Processes that a failed job leaves behind are
+/// killed too.
 #[derive(Args, Debug)]
 pub struct Work {
     #[command(flatten)]

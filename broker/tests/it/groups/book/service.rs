@@ -1,4 +1,4 @@
-//! The program from the book's page "An async service in Rust", which shows it in parts.
+//! The program from "An async service" in the client's README, which shows it in parts.
 
 use std::time::Duration;
 

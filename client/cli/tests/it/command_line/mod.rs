@@ -525,12 +525,12 @@ fn completion_scripts_work_and_help_lists_the_exit_codes() {
     }
     let help = feed(command(&["--help"]), b"").stdout;
     assert!(help.contains("Exit codes:"), "{help}");
-    let readme = include_str!("../../../README.md");
+    let page = include_str!("../../../../../broker/docs/reference/errors.md");
     let codes = help.lines().skip_while(|line| !line.starts_with("Exit codes:")).skip(1);
     let mut seen = 0;
     for (code, line) in codes.take_while(|line| !line.is_empty()).enumerate() {
         let meaning = line.trim().split_once("  ").expect("a code and its meaning").1;
-        assert!(readme.contains(&format!("| {code} | {meaning} |")), "the README lacks: {line}");
+        assert!(page.contains(&format!("| {code} | {meaning} |")), "the reference lacks: {line}");
         seen += 1;
     }
     assert_eq!(seen, 12);
