@@ -3,6 +3,7 @@
 //! They are identical to the flatbuffers structs in `schema/produce.fbs`, which have a fixed layout and need no
 //! verifier. A test compares this code with the generated code. The payload of a `Produce` is exactly one
 //! [batch](crate::batch); a `ProduceAck` has no payload.
+//! Building and verifying a table for every single record would take a large share of a core.
 
 use crate::batch::{BATCH_HEADER_BYTES, PRODUCER_EPOCH_MAX, SEQUENCE_MAX};
 use crate::checksum::crc32c;

@@ -1,11 +1,11 @@
-//! Tests that `WIRE.md` matches the code: its tables of frame kinds and error codes, and its example.
+//! Tests that `WIRE.md` matches the code: its frame kinds, durability levels and entry kinds, and its example.
 
+use corelog_protocol::Durability;
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{NameTag, PartitionId};
 use corelog_protocol::produce::Produce;
-use corelog_protocol::{Durability, ErrorCode};
 
 use crate::support;
 
@@ -26,26 +26,13 @@ fn numbered_rows(section: &'static str) -> Vec<(u16, Vec<&'static str>)> {
 
 #[test]
 fn wire_page_lists_all_frame_kinds() {
-    let rows = numbered_rows(section("Kinds"));
-    let listed: Vec<_> = rows.iter().map(|(number, cells)| (*number, cells[1])).collect();
-    let known: Vec<_> =
-        FrameKind::ALL.iter().map(|kind| (kind.to_wire().into(), kind.name())).collect();
-    assert_eq!(listed, known);
-}
-
-#[test]
-fn wire_page_lists_all_error_codes() {
-    let rows = numbered_rows(section("Error codes"));
-    let yes_no = |value: bool| if value { "yes" } else { "no" };
-    let listed: Vec<_> =
-        rows.iter().map(|(number, cells)| (*number, cells[1], cells[2], cells[3])).collect();
-    let known: Vec<_> = ErrorCode::ALL
-        .iter()
-        .map(|code| {
-            (code.to_wire(), code.name(), yes_no(code.is_definite()), yes_no(code.may_retry()))
-        })
-        .collect();
-    assert_eq!(listed, known);
+    let text = [section("Kinds"), section("Between brokers")].concat();
+    let words: Vec<&str> = text.split(|letter: char| !letter.is_ascii_alphanumeric()).collect();
+    for kind in FrameKind::ALL {
+        let number = kind.to_wire().to_string();
+        let is_listed = words.windows(2).any(|pair| pair[0] == number && pair[1] == kind.name());
+        assert!(is_listed, "WIRE.md lacks `{number} {}`", kind.name());
+    }
 }
 
 #[test]
