@@ -2,7 +2,7 @@
 //!
 //! The producer is idempotent, and may resend any record to either lane at any time. The mover's messages stay deliverable
 //! forever, which covers its crashes, delays and duplicates. Each lane has its own, lagging view of the metadata.
-//! `MOVES.md` lists the rules.
+//! `README.md` lists the rules.
 
 use std::collections::BTreeSet;
 

@@ -4,9 +4,9 @@
 //! - [`protocol`]: producers, their coordinator and the lanes.
 //! - [`one_lane`]: a transaction that needs no coordinator.
 //! - [`compaction`]: cleaning of a partition with aborted records.
-//! - [`restore`]: the cuts of a restore point, with the rule in `RESTORE.md`.
+//! - [`restore`]: the cuts of a restore point, with the rule in `README.md`.
 //!
-//! The rules are in `TRANSACTIONS.md`.
+//! The rules are in `README.md`, under "Transactions".
 
 pub mod compaction;
 mod coordinator;

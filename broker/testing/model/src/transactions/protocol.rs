@@ -41,7 +41,7 @@ pub enum Version {
     Two,
 }
 
-/// A rule of `TRANSACTIONS.md` that is broken on purpose.
+/// A transaction rule of `README.md` that is broken on purpose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Error {
     /// A lane joins a transaction whose decision it has seen.

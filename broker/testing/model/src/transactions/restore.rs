@@ -1,7 +1,7 @@
 //! Model of a restore point: the controller cuts the journal and the lanes of [`Protocol`] while transactions run.
 //!
 //! A cut is the leader's whole log, including uncommitted entries. An invalidated attempt has no further steps here,
-//! since the next one begins afresh. `RESTORE.md` has the rule.
+//! since the next one begins afresh. `README.md` has the rule.
 
 use stateright::{Model, Property};
 
