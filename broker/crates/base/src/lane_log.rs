@@ -1,5 +1,6 @@
 //! The interface between a replica and its log. The replica makes the decisions and the log stores the data, and
 //! neither depends on the other.
+//! The controller imports the replica, so a dependency on the log would rebuild both after each edit of the log.
 
 use corelog_protocol::ids::{Epoch, Lsn, Position};
 

@@ -1,6 +1,7 @@
 //! Deliberate bugs. There is one for each rule that a checker enforces, whether in the simulator or in a randomized
 //! test. The bugs exist only in builds with debug assertions. In a release build every check is a constant `false` and
 //! costs nothing.
+//! Cargo features would multiply the builds of the broker, and none could reuse another.
 
 use std::cell::Cell;
 
@@ -9,7 +10,7 @@ use std::cell::Cell;
 /// Every bug adds a dead branch that readers of the broker's code must skip, so each rule gets only one bug. Other ways
 /// to break the rule are covered by ordinary tests.
 ///
-/// Paths are relative to `broker/testing/sim/src/`, unless they name a crate. `ARCHITECTURE.md` defines the invariants,
+/// Paths are relative to `broker/testing/sim/src/`, unless they name a crate. `architecture.md` defines the invariants,
 /// such as I1 and T1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u32)]

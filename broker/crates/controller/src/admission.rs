@@ -10,6 +10,9 @@
 //! Admission and registration are separate commands. A voter that stores the registration's log entry also records
 //! durably that the admission is committed. So by the time the new incarnation can vote, a quorum already rejects the
 //! previous one.
+//!
+//! The controller may be the only broker that is cut off from the previous incarnation. An empty broker therefore makes
+//! no claim while any broker says that the previous one is running.
 
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::REDIAL_MS_MAX;

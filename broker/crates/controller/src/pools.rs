@@ -2,6 +2,9 @@
 //!
 //! A pool has no record of its own: it exists as long as any broker has registered it. `corelog_protocol::pool` defines
 //! the terms, and the rule that assigns shards.
+//!
+//! A lane that a broker lists in a pool that it was not made for is marked as *given*. That mark can change at any
+//! time, so it steers only placement and plans, and never the lane's shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
 //! Runs the shards on real hardware: executors, sockets, disks and clocks. The driver applies the effects of
-//! `Shard::step` and reports completions. It makes no decisions: those belong to the shard.
+//! `Shard::step` and reports completions. What is stored, committed or answered is up to the shard.
 //!
 //! Start reading at [`Driver`].
 //!

@@ -3,7 +3,10 @@
 //!
 //! A claim is created only if its name is free, so each generation has one owner. An intact claim is never deleted. An
 //! object store may still lose a claim, so restore points serve as additional evidence of who the owner is.
-//! `broker/testing/model/BUCKET.md` has the model.
+//! `broker/testing/model/README.md` has the model.
+//!
+//! A cluster writes its lost claim again only if its newest restore point is there. Without that proof, the bucket may
+//! be a directory that is not mounted, so an operator has to take it over.
 
 use corelog_base::codec::{DecodeError, fields};
 use corelog_base::io::bucket::{BucketError, BucketErrorKind};

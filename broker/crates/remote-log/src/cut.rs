@@ -19,7 +19,7 @@
 //!
 //! A leader must do all steps without losing leadership in between. If it can commit the root, that proves that no
 //! other leader has changed a journal in the meantime. Any message may be lost or duplicated.
-//! `broker/testing/model/RESTORE.md` has the model.
+//! `broker/testing/model/README.md` has the model.
 //!
 //! From cluster version 4 on, the controller also uses these messages to ask the lanes for their current roots.
 

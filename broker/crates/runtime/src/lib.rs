@@ -10,7 +10,11 @@
 //! | buffers | the larger ones are registered with the kernel, if the locked memory limit allows | not registered |
 //!
 //! Start reading at [`Executor`], and continue with [`Reactor`]. All other calls must run inside [`Executor::run`],
-//! unless they say otherwise. Decisions 25 and 40 give the rationale.
+//! unless they say otherwise. `broker/docs/rationale.md` explains the design.
+//!
+//! All shards of a broker have the same backend. The driver creates every executor before any shard runs, and starts
+//! over on threads if one fails. Checking the locked memory limit would not be enough, because newer kernels count the
+//! rings of all the user's processes against it. On both backends, a task's panic ends its executor.
 
 mod buffer;
 mod executor;

@@ -1,5 +1,8 @@
 //! Timers. Each pass of the loop compares them with the clock. A single timerfd, the alarm, wakes the loop for the
 //! earliest one.
+//!
+//! tokio's timers are not used, because their resolution of 1 ms is longer than the cleaner's pauses. The alarm is set
+//! again only after it has expired, or for an earlier deadline, which saves a timeout for each wait.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -27,8 +27,9 @@
 //! | `state` | the wiring, which routes events; `state/dispatch.rs` is the single entry point for requests |
 //! | `admin` | requests about topics, counters and disk space |
 //! | `cluster` | the controller: metadata changes, on shard 0 |
+//! | `moves` | the export and import of partitions that move to another lane |
 //! | `data` | produce and its acknowledgments, fetch, offsets, deletion of records |
-//! | `hosted` | state machines on a partition: consumer groups and work queues |
+//! | `hosted` | state machines on a partition: consumer groups, work queues and transactional ids |
 //! | `route` | requests whose subject belongs to other shards |
 //! | `observe` | stage times, slow requests, health reports |
 //! | `lanes` | the lanes with a replica here, their partitions and their replication |

@@ -1,4 +1,6 @@
 //! `simulate`: runs the simulator over many seeds, and prints coverage counters and violations.
+//!
+//! This is an example and not a binary, so that `cargo test` builds it and `cargo build --release` does not.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

@@ -8,7 +8,7 @@
 //! - A [`FairQueue`] schedules accounts based on the work that they have caused.
 //!
 //! This module only does the accounting. The owner of a resource decides whether a client waits or is rejected.
-//! `docs/internals/SHARED.md` lists these resources.
+//! `broker/docs/architecture.md` lists these resources.
 
 mod fair_queue;
 mod ledger;

@@ -5,7 +5,7 @@
 //! membership: role, member
 //! quota:      entity, kind u8, limit u64
 //! verifier:   mechanism u8, iterations u32, salt, stored key, server key      each of the three with its length as u32
-//! edit:       action u8, then its fields. The actions are those of `protocol/WIRE.md`.
+//! edit:       action u8, then its fields. The actions are those of `protocol/schema/access.fbs`.
 //! ```
 
 use std::net::IpAddr;

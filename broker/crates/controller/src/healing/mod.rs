@@ -8,7 +8,10 @@
 //! ```
 //! This file decides when to act, and `corelog_protocol::plan` decides where each replica goes. Healing never removes a
 //! broker, and never touches a drained one. All its timers are in memory, so a new controller leader restarts every
-//! wait from zero.
+//! wait from zero. Stored times would need a command for each absence, and clocks that agree.
+//!
+//! An operator's plan runs in the client, so it is recognized only by its steps. Each step postpones rebalancing, and
+//! one that replaces an absent broker also delays the rebuild.
 
 mod absences;
 mod votes;

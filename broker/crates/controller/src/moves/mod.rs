@@ -6,7 +6,7 @@
 //!                       └──── Unseal ─────┘               Cancel ends a move in any phase
 //! ```
 //! Raft orders the competing ends of an attempt, so the first of Switch, Unseal and Cancel wins. `plan.rs` chooses the
-//! target lanes, and `state/moves.rs` applies the commands. The rules are in `broker/testing/model/MOVES.md`.
+//! target lanes, and `state/moves.rs` applies the commands. The rules are in `broker/testing/model/README.md`.
 
 mod plan;
 mod seals;

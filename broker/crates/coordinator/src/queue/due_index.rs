@@ -3,6 +3,9 @@
 //!
 //! Each record takes 24 bytes. Offsets are grouped into zones of 1,024, each with its own sorted list, and a tree holds
 //! the first record of each list. This makes lookups fast both by rank and by offset.
+//!
+//! The index is not stored, because that would cost a write per record, and make each snapshot as large as the index.
+//! When it is full, the queue stops reading, and later records stay in the log until earlier ones have run.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;

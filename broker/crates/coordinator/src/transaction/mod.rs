@@ -7,7 +7,7 @@
 //! ```
 //! A transactional id lives in one partition of an internal topic, its coordinator partition. Like the group
 //! coordinator, this one knows nothing about logs or connections. `handler` contains the rules for one id, and `state`
-//! defines its records. `broker/testing/model/TRANSACTIONS.md` explains why the rules are safe.
+//! defines its records. `broker/testing/model/README.md` explains why the rules are safe.
 
 mod handler;
 mod state;

@@ -8,7 +8,7 @@
 //! 2. the write is complete ─▶ Disk      ─▶ io_uring_enter submits the fsync, and waits
 //! 3. the fsync is complete ─▶ Disk, send ─▶ io_uring_enter waits for the next request
 //! ```
-//! Under load each pass serves many records, in all three stages. See decision 40 for the reasons.
+//! Under load each pass serves many records, in all three stages. `broker/docs/rationale.md` explains the design.
 
 use std::rc::Rc;
 use std::time::Instant;

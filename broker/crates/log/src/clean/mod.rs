@@ -12,7 +12,7 @@
 //! rest, so that the LSNs stay contiguous. Erasure is in `erase`.
 //!
 //! At each tick, `assess` evaluates the segments and `plan` chooses a run. `rewrite` writes the new file, `swap` puts
-//! it into the log, and `removal` removes the old files. `broker/docs/internals/decisions/0010` explains the design.
+//! it into the log, and `removal` removes the old files. `broker/docs/rationale.md` explains the design.
 
 mod assess;
 pub mod erase;

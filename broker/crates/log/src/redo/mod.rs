@@ -12,7 +12,7 @@
 //!
 //! There is one journal for each shard and data directory. `journal` writes it, `ring` decides where, and `wipe`
 //! overwrites old records. `wiring/redo.rs` connects it with the logs. `FORMAT.md` has the layout and the rules, and
-//! decision 48 has the measurements.
+//! `broker/docs/rationale.md` explains the design.
 
 mod journal;
 mod patch;

@@ -20,7 +20,7 @@
 //! Read `uploader` first, then `scan`, `eviction` and `trims`. `restore` builds segments from a restore point. Evicted records
 //! are served by `read/bucket`, and expire in `retention/bucket.rs`.
 //!
-//! The `remote_log` crate defines the objects, and `broker/docs/internals/decisions/0038` gives the rationale.
+//! The `remote_log` crate defines the objects, and `broker/docs/rationale.md` explains the design.
 
 mod backup;
 mod evicted_times;

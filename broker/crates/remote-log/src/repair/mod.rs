@@ -13,7 +13,7 @@
 //! records are still on disk, the repair rewinds the partition: it removes the newest extents from the remote log, so
 //! that the lane uploads them again.
 //!
-//! Read `window` next, then `search` and `outcomes`. The model is described in `broker/testing/model/BUCKET.md`.
+//! Read `window` next, then `search` and `outcomes`. The model is described in `broker/testing/model/README.md`.
 
 mod backup;
 mod outcomes;

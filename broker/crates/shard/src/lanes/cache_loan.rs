@@ -7,7 +7,7 @@
 //! - when they are old,
 //! - when the shard needs the memory or the caches are at their limit (oldest first, across all lanes),
 //! - immediately, while the shard writes more per second than it can lend. At that rate even a large cache would cover
-//!   less than a second, and a small cache makes the writes faster (decision 5).
+//!   less than a second, and a small cache makes the writes faster.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::LaneId;

@@ -9,7 +9,7 @@
 //! Permissions are checked first, so that the reply to a forbidden request depends on nothing else (I20). A forwarded
 //! request enters at `admit`, because the client's shard has already checked it.
 //!
-//! `route` does not check that this shard *leads* a partition: the handler does. `docs/internals/CONTRIBUTING.md` lists
+//! `route` does not check that this shard *leads* a partition: the handler does. `broker/docs/contributing.md` lists
 //! the steps for a new kind of request.
 
 use corelog_api::refusal::{CANCELED, MOVING, NOT_LEADER, REMOVED, STOPPING};

@@ -51,6 +51,7 @@ impl PlacementState {
 }
 
 /// Whether the view may be used to decide where lanes are opened.
+/// A restarted broker may have acted on commands that it does not yet know to be committed, so it must catch up first.
 fn may_open_lanes(cx: &Cx<'_>) -> bool {
     let is_current = !cx.view.may_have_stale_placement() || cx.is_view_caught_up();
     // Corrupt metadata may simply have lost the command that set the version.

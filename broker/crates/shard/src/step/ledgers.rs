@@ -5,7 +5,7 @@ use corelog_base::account::Ledger;
 use super::admission::admitted_bytes;
 use super::config::ShardConfig;
 
-/// One ledger for each resource. `docs/internals/SHARED.md` lists what is charged to them.
+/// One ledger for each resource. `broker/docs/architecture.md` lists what is charged to them.
 #[derive(Debug)]
 pub struct Ledgers {
     /// Bytes that the shard cannot reclaim: groups, queues and transactional ids. The capacity is half of `borrowed`'s.

@@ -1,5 +1,5 @@
-//! The intruder's requests: the permissions that each one needs according to `SECURITY.md`, and how to interpret its
-//! response.
+//! The intruder's requests: the permissions that each one needs according to `protocol/WIRE.md`, and how to interpret
+//! its response.
 
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{

@@ -1,4 +1,4 @@
-//! Checks transactions (T1 to T5 in `broker/testing/model/TRANSACTIONS.md`) using the outcomes reported to producers
+//! Checks transactions (T1 to T5 in `broker/docs/architecture.md`) using the outcomes reported to producers
 //! and the records that readers received.
 //!
 //! Every transaction writes at least one record to a topic that retains everything, so a full read reveals every

@@ -22,6 +22,7 @@
 //! | descriptions, and the data of the protocol type `consumer` | `describe`, `consumer_data` |
 //!
 //! A closed connection changes nothing here, because Kafka clients reconnect at will.
+//! A parked request is canceled with its connection, but its member still counts as joined.
 
 mod consumer_data;
 mod describe;

@@ -12,7 +12,7 @@
 //!
 //! The log may temporarily refuse any append, and a new leader's log may contain any prefix of the entries. Each step
 //! therefore checks the log to see what is left to do, and is safe to repeat. The rules are numbered as in
-//! `broker/testing/model/TRANSACTIONS.md`.
+//! `broker/testing/model/README.md`, under "Transactions".
 
 mod ending;
 mod joining;

@@ -1,7 +1,7 @@
 //! Copies rejected records to their dead-letter topic.
 //!
 //! The copy is appended to a partition in the queue's own lane, ahead of the journal record that marks the original as
-//! finished. One commit therefore covers both, and no crash leaves a finished record without its copy (decision 11).
+//! finished. One commit therefore covers both, and no crash leaves a finished record without its copy.
 //!
 //! | The dead-letter topic | The queue |
 //! | --- | --- |

@@ -307,7 +307,7 @@ fn million_jobs_fit_the_default_budget() {
     assert_jobs_fit(1_000_000, FULL.memory_bytes);
 }
 
-/// The number of waiting keys, or of retries, that `LIMITS.md` promises.
+/// The number of waiting keys, or of retries, that the manual promises.
 const KEYS_PROMISED: usize = 160_000;
 
 /// An empty queue with these settings, on a shard with the smallest default budget.

@@ -97,11 +97,11 @@ pub fn log_in(brokers: &mut Brokers, shell: &mut Shell, profile: &str) -> Result
     Ok(())
 }
 
-/// Returns a block of commands from the README or from `broker/docs/operating/`. Blocks are numbered from 1 under each
-/// heading.
+/// Returns a block of commands from the README or from `broker/docs/`. Blocks are numbered from 1 under each heading,
+/// which must be unique among these pages.
 pub fn manual(heading: &str, block: usize) -> Result<String> {
     let mut pages = fs::read_to_string(repository().join("README.md"))?;
-    for entry in fs::read_dir(repository().join("broker/docs/operating"))? {
+    for entry in fs::read_dir(repository().join("broker/docs"))? {
         let path = entry?.path();
         if path.extension().is_some_and(|extension| extension == "md") {
             pages += &fs::read_to_string(path)?;

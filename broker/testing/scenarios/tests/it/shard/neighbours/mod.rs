@@ -1,4 +1,4 @@
-//! One account fills a shared resource, while another is still served. `docs/internals/SHARED.md` lists the resources.
+//! One account fills a shared resource, while another is still served. `docs/architecture.md` lists the resources.
 
 mod borrowed;
 mod disk_space;

@@ -1,5 +1,5 @@
-//! Transactions in a cluster. `broker/testing/model/TRANSACTIONS.md` has the properties T1 to T5, and the numbered
-//! rules.
+//! Transactions in a cluster. `broker/docs/architecture.md` has the properties T1 to T5, and
+//! `broker/testing/model/README.md` the numbered rules.
 //!
 //! `scene`, `producer` and `reader` contain the helpers. `planted` names the scenario that catches each planted bug.
 
