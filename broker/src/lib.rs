@@ -1,7 +1,7 @@
 //! The ready-to-run Corelog broker: the driver with its shards, plus the admin port.
 //!
 //! [`Broker`] runs one broker in this process, and [`LocalCluster`] runs several. The `corelogd` binary starts either.
-//! The actual work is done by the crates in the sibling folders; `docs/internals/CONTRIBUTING.md` has a map of them.
+//! The actual work is done by the crates in the sibling folders; `docs/contributing.md` has a map of them.
 
 pub mod add_brokers;
 mod admin_port;

@@ -1,14 +1,32 @@
-//! Generates the book's reference pages for the settings and the topic configs.
+//! Generates the book's reference pages for the settings, the topic configs and the health checks.
+
+mod limits;
 
 use corelog_controller::{ConfigError, ConfigKey};
 use corelog_driver::config::DOCUMENTED;
+use corelog_health::Condition;
 use corelog_manual::reference::{assert_part, prose, table};
 use corelog_protocol::message::NoEffect;
+
+/// The settings that nobody should need to change. The page lists them last.
+const ADVANCED_SETTINGS: [&str; 10] = [
+    "log.commits_in_flight",
+    "memory.io_bytes",
+    "network.preambles_per_address_max",
+    "network.preamble_ms_max",
+    "groups.member_timeout_ms_min",
+    "groups.member_timeout_ms_max",
+    "groups.snapshot_bytes",
+    "runtime.share_cores",
+    "runtime.spin_us",
+    "runtime.watchdog_ms",
+];
 
 /// The driver's tests check that `corelogd.toml` is complete and matches the defaults.
 #[test]
 fn reference_of_settings_is_current() {
     let (mut text, mut prefix, mut comment) = (String::new(), String::new(), String::new());
+    let mut advanced = String::from("## Advanced\n\nYou should not need to change these.\n\n");
     for line in DOCUMENTED.lines() {
         if let Some(words) = line.strip_prefix('#') {
             comment += &format!("{}\n", words.trim());
@@ -21,12 +39,30 @@ fn reference_of_settings_is_current() {
         } else if let Some((key, default)) = line.split_once(" = ") {
             let name = format!("{prefix}{key}");
             let variable = name.replace('.', "_").to_uppercase();
-            text += &format!("### `{name}`\n\n{}\n", prose(&comment));
-            text += &format!("Default: `{default}`. Variable: `CORELOG_{variable}`.\n\n");
+            let is_advanced = ADVANCED_SETTINGS.contains(&name.as_str());
+            let section = if is_advanced { &mut advanced } else { &mut text };
+            *section += &format!("### `{name}`\n\n{}\n", prose(&comment));
+            *section += &format!("Default: `{default}`. Variable: `CORELOG_{variable}`.\n\n");
         }
         comment.clear();
     }
-    assert_part("settings.md", "settings", &text);
+    assert_part("settings.md", "settings", &(text + &advanced));
+}
+
+#[test]
+fn reference_of_health_checks_is_current() {
+    let mut text = String::new();
+    for condition in Condition::ALL {
+        let (name, severity) = (condition.name(), condition.severity().name());
+        text += &format!("## {name}\n\nSeverity: {severity}.\n\n");
+        for &line in condition.description() {
+            // A doc comment keeps the space after its slashes.
+            text += line.strip_prefix(' ').unwrap_or(line);
+            text.push('\n');
+        }
+        text.push('\n');
+    }
+    assert_part("health-checks.md", "checks", &text);
 }
 
 #[test]
@@ -149,7 +185,7 @@ fn effect(key: ConfigKey) -> &'static str {
              replication factor."
         }
         ConfigKey::POOL => {
-            "The [pool of reserved cores](../operating/pools.md) that serves the topic. It is set \
+            "The [pool of reserved cores](../tuning.md#reserve-cores-for-a-topic) that serves the topic. It is set \
              at the creation, also with Kafka's tools, and needs AlterConfigs on the cluster."
         }
         ConfigKey::PROTECTED => {

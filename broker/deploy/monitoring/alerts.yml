@@ -1,5 +1,5 @@
 # Prometheus alert rules. They expect one scrape job per cluster, with a name that starts with "corelog".
-# Each `runbook` is a page of the book. The Debian package has it in /usr/share/doc/corelog/broker/docs.
+# Each `runbook` is a page of the book. The Debian package has it below /usr/share/doc/corelog, and the archive below share/doc/corelog.
 groups:
   # Every broker evaluates the whole cluster, so `max` gives one alert per cluster.
   - name: corelog-health
@@ -13,7 +13,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The cluster has the critical problem {{ $labels.condition }}. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#{{ $labels.condition }}
+          runbook: broker/docs/reference/health-checks.md#{{ $labels.condition }}
       - alert: CorelogDegraded
         # Matches all other health checks, including those of later releases.
         expr: >-
@@ -25,7 +25,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The cluster has had the problem {{ $labels.condition }} for five minutes. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#{{ $labels.condition }}
+          runbook: broker/docs/reference/health-checks.md#{{ $labels.condition }}
       - alert: CorelogIncident
         # These health checks report an event, and may clear before anyone has looked.
         expr: >-
@@ -35,21 +35,21 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The cluster has reported {{ $labels.condition }}. Run `corelog cluster status`, or see the brokers' logs."
-          runbook: operating/findings.md#{{ $labels.condition }}
+          runbook: broker/docs/reference/health-checks.md#{{ $labels.condition }}
       - alert: CorelogScrapeFailed
         expr: up{job=~"corelog.*"} == 0
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} gives no metrics. Check the process and `admin.listen`."
-          runbook: operating/monitoring.md
+          runbook: broker/docs/monitoring.md
       - alert: CorelogClusterDown
         expr: max by (job) (up{job=~"corelog.*"}) == 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "No broker gives metrics, so no other alert can fire."
-          runbook: operating/failures.md
+          runbook: broker/docs/failures.md
 
   # Adapt these thresholds to your load.
   - name: corelog-load
@@ -60,28 +60,28 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The 99th percentile of produce requests at {{ $labels.instance }} is above 250 ms. Run `corelog why-slow`."
-          runbook: operating/LATENCY.md
+          runbook: broker/docs/monitoring.md#diagnose-high-latency
       - alert: CorelogShardSaturated
         expr: rate(corelog_shard_busy_seconds_total[5m]) > 0.9
         for: 15m
         labels: { severity: warning }
         annotations:
           summary: "Shard {{ $labels.shard }} of {{ $labels.instance }} is over 90 % busy. Run `corelog cluster balance`, or add cores."
-          runbook: operating/growth.md
+          runbook: broker/docs/scaling.md
       - alert: CorelogOverloaded
         expr: sum by (job, instance) (rate(corelog_requests_overloaded_total[5m])) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} keeps refusing requests. Look at `corelog clients`, and at `memory.shard_bytes`."
-          runbook: operating/NEIGHBOURS.md
+          runbook: broker/docs/multi-tenancy.md
       - alert: CorelogGroupLagGrowing
         expr: max by (job, group, topic) (corelog_group_lag_records > 10000 and deriv(corelog_group_lag_records[10m]) > 0)
         for: 15m
         labels: { severity: warning }
         annotations:
           summary: "Group {{ $labels.group }} falls behind in {{ $labels.topic }}. Check its members, or add some."
-          runbook: operating/groups.md
+          runbook: broker/docs/groups-and-queues.md
       # Also fires for a group that has stopped with a few records left.
       - alert: CorelogGroupBehind
         expr: max by (job, group, topic) (corelog_group_lag_seconds) > 900
@@ -89,7 +89,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Group {{ $labels.group }} is over 15 minutes behind in {{ $labels.topic }}. Run `corelog group lag`, or delete the group if it is unused."
-          runbook: operating/groups.md
+          runbook: broker/docs/groups-and-queues.md
       # The lowest backlog of 10 minutes ignores bursts that the workers clear.
       - alert: CorelogQueueBacklogGrowing
         expr: >
@@ -100,17 +100,17 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The backlog of queue {{ $labels.queue }} of {{ $labels.topic }} grows. Check its workers, or add some."
-          runbook: operating/queues.md
+          runbook: broker/docs/groups-and-queues.md
       - alert: CorelogQueueBehind
         expr: max by (job, topic, queue) (corelog_queue_overdue_seconds{queue!~"redrive-.*"}) > 900
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "A job of queue {{ $labels.queue }} of {{ $labels.topic }} has been due for over 15 minutes. Check its workers, or add some."
-          runbook: operating/queues.md
+          runbook: broker/docs/groups-and-queues.md
       - alert: CorelogQueueRejectsJobs
         expr: sum by (job, topic, queue, outcome) (increase(corelog_queue_finished_records_total{outcome="rejected"}[10m])) > 0
         labels: { severity: warning }
         annotations:
           summary: "Queue {{ $labels.queue }} of {{ $labels.topic }} has {{ $labels.outcome }} jobs. Run `corelog queue describe`."
-          runbook: operating/queues.md
+          runbook: broker/docs/groups-and-queues.md

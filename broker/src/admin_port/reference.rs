@@ -1,5 +1,8 @@
 //! Generates the book's reference pages for the metrics and the HTTP API.
 
+use std::fs;
+use std::path::Path;
+
 use corelog_admin::OPERATIONS;
 use corelog_manual::reference::{assert_file, assert_part, prose, table};
 use serde_json::Value;
@@ -22,10 +25,35 @@ fn reference_of_metrics_is_current() {
     let of_shards: Vec<_> =
         METRICS.iter().map(|(_, name, help)| Family::of_shards(name, help)).collect();
 
+    let guides = guides_and_alerts();
+    let is_used = |family: &Family| guides.contains(&family.name());
+
+    let headings = ["Metric", "Type", "Labels", "Meaning"];
     for (part, families) in [PARTS, &[("shards", &of_shards[..])]].concat() {
-        let text = table(["Metric", "Type", "Labels", "Meaning"], families.iter().map(row));
+        let (used, advanced): (Vec<_>, Vec<_>) = families.iter().copied().partition(is_used);
+        let mut text = table(headings, used.iter().map(row));
+        if !advanced.is_empty() {
+            text += "### Advanced\n\n";
+            text += &table(headings, advanced.iter().map(row));
+        }
         assert_part("metrics.md", part, &text);
     }
+}
+
+/// The text of the handwritten pages, the alert rules and the dashboard. A metric that none of them names is advanced.
+fn guides_and_alerts() -> String {
+    let broker = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut text = String::new();
+    for folder in ["docs", "deploy/monitoring"] {
+        for entry in fs::read_dir(broker.join(folder)).unwrap() {
+            let path = entry.unwrap().path();
+            if path.extension().is_some_and(|kind| kind == "md" || kind == "yml" || kind == "json")
+            {
+                text += &fs::read_to_string(path).unwrap();
+            }
+        }
+    }
+    text
 }
 
 #[test]

@@ -41,7 +41,8 @@ impl Operator {
         until(|| findings(broker, condition), |count| *count >= 1.0);
         let status =
             until(|| broker.status(&[]), |it| it.starts_with(state) && it.contains(sentence));
-        assert!(status.contains(&format!("book: operating/findings.md#{condition}\n")), "{status}");
+        let page = format!("book: broker/docs/reference/health-checks.md#{condition}\n");
+        assert!(status.contains(&page), "{status}");
         self.seen.push(condition);
     }
 

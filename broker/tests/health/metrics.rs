@@ -33,13 +33,11 @@ fn critical_conditions_have_the_critical_rule_and_every_rule_fires_in_its_test()
     run(Command::new("promtool").args(["check", "rules", "alerts.yml"]).current_dir(FOLDER));
     run(Command::new("promtool").args(["test", "rules", "alerts.test.yml"]).current_dir(FOLDER));
     let (rules, tests) = (file("alerts.yml"), file("alerts.test.yml"));
-    let guide = include_str!("../../docs/operating/findings.md");
     let critical =
         rules.split("- alert: ").find(|rule| rule.starts_with("CorelogCritical")).unwrap();
     for condition in Condition::ALL {
         let name = condition.name();
         assert_eq!(critical.contains(name), condition.severity() == Severity::Critical, "{name}");
-        assert!(guide.contains(&format!("\n## {name}\n")), "{name}");
     }
     for name in rules.lines().filter_map(|it| it.trim().strip_prefix("- alert: ")) {
         assert!(
@@ -56,7 +54,7 @@ fn every_rule_names_a_page_of_the_book() {
     };
     for rule in file("alerts.yml").split("- alert: ").skip(1) {
         let runbook = between(rule, "runbook: ", '\n').expect(rule);
-        file(&format!("../../docs/{}", runbook.split('#').next().unwrap()));
+        file(&format!("../../../{}", runbook.split('#').next().unwrap()));
 
         if rule.contains("corelog_health_findings") {
             assert_eq!(runbook, finding_page("{{ $labels.condition }}"));

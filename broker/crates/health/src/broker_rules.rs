@@ -354,7 +354,7 @@ fn check_activity(cx: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
                 topic.index_of(*partition).unwrap_or(0),
             );
             let advice = "no action is needed if the records were meant to go; otherwise only earlier restore points \
-                have some of them: see operating/mistakes.md";
+                have some of them: see broker/docs/topics.md";
             cx.add(Condition::FreedEarly, format!("partition {partition}"), summary, advice);
         }
         _ => check_producers(cx, id, fault),

@@ -144,7 +144,7 @@ fn check_record(cx: &mut Evaluation<'_>, record: &BucketRecord, activity: &Bucke
                 "this cluster has lost its bucket {url}, which gets none of its new records: {reason}"
             );
             let advice = "move all clients to the other cluster, copy the records that only this one has (see \
-                operating/disasters.md), and stop it; to keep this cluster instead, stop the other one at \
+                broker/docs/disaster-recovery.md), and stop it; to keep this cluster instead, stop the other one at \
                 once, and run `corelog bucket attach --take-over` with that URL";
             return cx.add(Condition::ClusterSuperseded, "", summary, advice);
         }

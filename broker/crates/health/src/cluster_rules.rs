@@ -102,7 +102,7 @@ fn check_membership(cx: &mut Evaluation<'_>) {
                     !facts.bucket_url.is_empty() && facts.view.state().bucket().is_none();
                 let advice = if may_await_restore {
                     "if this persists, read its log: if all brokers are empty and the bucket has restore points, they \
-                     wait for a restore; see operating/disasters.md"
+                     wait for a restore; see broker/docs/disaster-recovery.md"
                 } else {
                     "if this persists, read its log: the cluster may have refused it"
                 };
@@ -347,7 +347,7 @@ fn check_lost_entries(cx: &mut Evaluation<'_>) {
         }
         let advice = if blocked.contains(&true) {
             "the lane has no leader, because it would drop all later records: keep them with `corelogd recover`, or \
-             give them up by restarting its brokers once with `--accept-loss`; see operating/failures.md"
+             give them up by restarting its brokers once with `--accept-loss`; see broker/docs/failures.md"
         } else {
             "check the disks; the brokers' logs name the segment, and no new replica can copy the lane until all its \
              records have expired or been trimmed"

@@ -11,7 +11,8 @@
 //! is separate from the shards.
 //!
 //! The checks are in `cluster_rules` (brokers, quorums, replicas, clocks), `broker_rules` (disks, data, clients),
-//! `degraded_rules` (slow and flapping brokers), `bucket_rules` and `share_rules` (accounts).
+//! `degraded_rules` (slow and flapping brokers), `bucket_rules` and `share_rules` (accounts). [`Condition`] lists
+//! the problems that they report, each with its meaning and its remedy.
 
 #![forbid(unsafe_code)]
 

@@ -34,7 +34,7 @@ fn first_page_shows_load_latency_and_space_and_leads_to_the_busiest_topic_and_it
     browser.click("Overview");
     browser.sees("tr:last-child", "unreachable");
     assert_eq!(browser.text("tr:last-child [data-label='Fullest disk']"), "–");
-    browser.sees(".finding", "operating/findings.md#broker_unreachable");
+    browser.sees(".finding", "reference/health-checks.md#broker_unreachable");
     browser.assert_no_script_errors();
 }
 

@@ -22,9 +22,10 @@ use crate::{Operation, Result, Session, input, results};
 /// up.
 const UNWELL_PATIENCE: Duration = Duration::from_secs(3);
 
-/// Returns the book page that explains a condition, as a path relative to the book's folder.
+/// Returns the book page that explains a condition, as a path in the repository. An installation has the same
+/// path below `share/doc/corelog`.
 pub fn finding_page(condition: &str) -> String {
-    format!("operating/findings.md#{condition}")
+    format!("broker/docs/reference/health-checks.md#{condition}")
 }
 
 input! {

@@ -1,6 +1,8 @@
 //! The health part of `corelog cluster status`: its first lines and its exit code.
 
+use std::env;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::PathBuf;
 
 use corelog::BrokerId;
 use corelog::cluster::{Finding, HealthReply, Severity};
@@ -32,16 +34,24 @@ fn print_findings(output: &mut Output, health: &HealthReply, silent: &[BrokerId]
         );
     }
     output.line(&health.headline())?;
+    let documents = installed_documents().unwrap_or_default();
     for Finding { condition, severity, summary, advice, since_ms, .. } in &health.findings {
         let since = jiff::Timestamp::from_second(since_ms / 1_000).unwrap_or_default();
         writeln!(
             output,
             "\n{condition} ({}, since {since})\n  {summary}\n  next: {advice}\n  book: {}",
             severity.name(),
-            finding_page(condition)
+            documents.join(finding_page(condition)).display()
         )?;
     }
     writeln!(output, "\nas seen by broker {}{unasked}", health.broker)
+}
+
+/// The directory in which the Debian package or the archive has put the documents, if this program came with either.
+fn installed_documents() -> Option<PathBuf> {
+    let program = env::current_exe().ok()?;
+    let documents = program.parent()?.parent()?.join("share/doc/corelog");
+    documents.is_dir().then_some(documents)
 }
 
 /// Warns if a cluster at a non-loopback address responded without a login. Only brokers with `--insecure` do that. The
