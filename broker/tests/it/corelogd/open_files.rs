@@ -13,7 +13,10 @@ use super::{corelogd, refusal, write_config};
 use crate::support::real_directory;
 
 fn with_limit(directory: &Path, files: u64) -> Command {
-    let mut command = corelogd(&write_config(directory, "log.segment_bytes = 65536"));
+    limited(corelogd(&write_config(directory, "log.segment_bytes = 65536")), files)
+}
+
+fn limited(mut command: Command, files: u64) -> Command {
     let limit = Rlimit { current: Some(files), maximum: Some(files) };
     // SAFETY: the closure makes one system call, and allocates nothing.
     unsafe { command.pre_exec(move || Ok(setrlimit(Resource::Nofile, limit)?)) };
@@ -39,7 +42,7 @@ impl Drop for Running {
 }
 
 #[test]
-fn broker_serves_and_restarts_with_more_segments_than_it_may_open_files() {
+fn broker_with_more_segments_than_descriptors_serves_restarts_and_is_recovered() {
     let Some(directory) = real_directory() else { return };
     let values: Vec<_> = (0..200).map(|number| vec![number; 50_000]).collect();
     let read = |client: &Client| -> Vec<_> {
@@ -55,6 +58,14 @@ fn broker_serves_and_restarts_with_more_segments_than_it_may_open_files() {
     assert!(read(&client) == values);
     drop((client, broker));
 
+    let (broker, client) = Running::start(directory.path());
+    assert!(read(&client) == values);
+    drop((client, broker));
+
+    let mut recover = limited(Command::new(env!("CARGO_BIN_EXE_corelogd")), 64);
+    let output =
+        recover.args(["recover", "--yes"]).arg(directory.path().join("data")).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let (_broker, client) = Running::start(directory.path());
     assert!(read(&client) == values);
 }

@@ -1,9 +1,9 @@
 //! Executes disk requests with blocking file I/O, for the tools that work on a stopped broker's data directory.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::{self, File};
+use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskRequest, FileId, ListedFile};
@@ -15,12 +15,35 @@ use corelog_restore::HeapMemory;
 
 use super::identity;
 
-/// A data directory and its open files.
+/// A data directory and the files that a log has opened in it.
 pub struct OfflineDisk {
     directory: PathBuf,
-    files: BTreeMap<FileId, (File, PathBuf)>,
+    files: BTreeMap<FileId, LogFile>,
     /// If set, the directory stays unchanged, and the writes are collected here.
     overlay: Option<Overlay>,
+}
+
+/// A lane can have more segments than the process may open files, so a file is opened for each request.
+struct LogFile {
+    path: PathBuf,
+    inode: u64,
+    /// The descriptor of the writes since the last fsync. Only that one is certain to report their failure.
+    unsynced: Option<File>,
+}
+
+impl LogFile {
+    fn open(&self, options: &OpenOptions) -> io::Result<File> {
+        let file = options.open(&self.path)?;
+        if file.metadata()?.ino() == self.inode {
+            Ok(file)
+        } else {
+            Err(io::ErrorKind::NotFound.into())
+        }
+    }
+
+    fn take_writer(&mut self, options: &OpenOptions) -> io::Result<File> {
+        self.unsynced.take().map_or_else(|| self.open(options), Ok)
+    }
 }
 
 /// The blocks that a replay of the redo journals would write, by file.
@@ -85,12 +108,12 @@ impl OfflineDisk {
         let Self { directory, files, overlay } = self;
         let mut options = File::options();
         options.read(true).write(overlay.is_none()).mode(identity::FILE_MODE);
-        let open = |id| files.get(&id).map(|(file, _)| file).ok_or(io::ErrorKind::InvalidInput);
+        let unknown = io::ErrorKind::InvalidInput;
 
         match request {
             // A replay reads each block before it writes that block, so its reads need not see the overlay.
             DiskRequest::Write { file, position, slot, len } if overlay.is_some() => {
-                let (_, path) = files.get(&file).ok_or(io::ErrorKind::InvalidInput)?;
+                let LogFile { path, .. } = files.get(&file).ok_or(unknown)?;
                 let changed = overlay.get_or_insert_default().entry(path.clone()).or_default();
                 let blocks =
                     memory.bytes(slot)[..len as usize].chunks(BLOCK_BYTES).map(<[u8]>::to_vec);
@@ -113,33 +136,42 @@ impl OfflineDisk {
             }
             DiskRequest::Open { file, path: disk_path } => {
                 let path = directory.join(&*disk_path.relative);
-                let opened = options.open(&path)?;
-                let bytes = opened.metadata()?.len();
-                files.insert(file, (opened, path));
-                return Ok(DiskDone::Opened { bytes });
+                let found = options.open(&path)?.metadata()?;
+                files.insert(file, LogFile { path, inode: found.ino(), unsynced: None });
+                return Ok(DiskDone::Opened { bytes: found.len() });
             }
             DiskRequest::Create { file, path: disk_path, bytes } => {
                 let path = directory.join(&*disk_path.relative);
                 let mut created = options.create_new(true).open(&path)?;
                 // The broker may reuse the file, and assumes that the file's space is already allocated.
                 io::copy(&mut io::Read::take(io::repeat(0), bytes), &mut created)?;
-                files.insert(file, (created, path));
+                files.insert(
+                    file,
+                    LogFile { path, inode: created.metadata()?.ino(), unsynced: Some(created) },
+                );
             }
             DiskRequest::Read { file, position, slot, len } => {
-                open(file)?.read_exact_at(&mut memory.bytes_mut(slot)[..len as usize], position)?;
+                let opened = files.get(&file).ok_or(unknown)?.open(&options)?;
+                opened.read_exact_at(&mut memory.bytes_mut(slot)[..len as usize], position)?;
             }
             DiskRequest::Write { file, position, slot, len } => {
-                let written =
-                    open(file)?.write_all_at(&memory.bytes(slot)[..len as usize], position);
+                let file = files.get_mut(&file).ok_or(unknown)?;
+                let written = file.take_writer(&options).and_then(|writer| {
+                    file.unsynced
+                        .insert(writer)
+                        .write_all_at(&memory.bytes(slot)[..len as usize], position)
+                });
                 memory.release(slot);
                 written?;
             }
-            DiskRequest::Flush { file } => open(file)?.sync_data()?,
+            DiskRequest::Flush { file } => {
+                files.get_mut(&file).ok_or(unknown)?.take_writer(&options)?.sync_data()?
+            }
             DiskRequest::SyncFolder { path: disk_path } => {
                 File::open(directory.join(&*disk_path.relative))?.sync_all()?
             }
             DiskRequest::Rename { file, to } => {
-                let (_, path) = files.get_mut(&file).ok_or(io::ErrorKind::InvalidInput)?;
+                let LogFile { path, .. } = files.get_mut(&file).ok_or(unknown)?;
                 let new = directory.join(&*to.relative);
                 fs::rename(&path, &new)?;
                 *path = new;
