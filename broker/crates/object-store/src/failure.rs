@@ -56,7 +56,9 @@ pub fn translate(name: &str, error: &object_store::Error) -> BucketError {
     }
 
     let answer = match status.map(|status| status.as_u16()) {
-        Some(408 | 429 | 500 | 502..=504) => Answer::Busy,
+        // Cloudflare sends 520 to 524 for a store behind it, and S3 sends its timeout with the status 400.
+        Some(408 | 429 | 500 | 502..=504 | 520..=524) => Answer::Busy,
+        _ if code == Some("RequestTimeout") => Answer::Busy,
         None if request.is_some() => Answer::Unreachable,
         _ => Answer::Final,
     };
@@ -144,6 +146,7 @@ mod tests {
                 "<Code>ConditionalRequestConflict</Code>",
                 (Unavailable, Answer::Final),
             ),
+            ("400 Bad Request", "<Code>RequestTimeout</Code>", (Unavailable, Answer::Busy)),
             ("429 Too Many Requests", "", (Unavailable, Answer::Busy)),
             ("503 Slow Down", "<Code>SlowDown</Code>", (Unavailable, Answer::Busy)),
         ] {

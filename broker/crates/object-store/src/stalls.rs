@@ -92,10 +92,26 @@ impl HttpService for PatientClient {
         {
             content.extend_from_slice(&chunk?);
         }
+        if is_listing && head.status.is_success() {
+            check_listing(&String::from_utf8_lossy(&content))
+                .map_err(|cause| HttpError::new(HttpErrorKind::Decode, io::Error::other(cause)))?;
+        }
+
         // Readers keep the bytes, and count only their length against the memory budget.
         content.shrink_to_fit();
         Ok(HttpResponse::from_parts(head, content.into()))
     }
+}
+
+/// The library takes any document for a complete listing, so a proxy's error page would look like an empty bucket.
+fn check_listing(text: &str) -> Result<(), &'static str> {
+    if !text.contains("<ListBucketResult") && !text.contains("<EnumerationResults") {
+        return Err("the response is no listing");
+    }
+    if text.contains("<IsTruncated>true") && !text.contains("<NextContinuationToken>") {
+        return Err("the listing is truncated, but has no continuation token");
+    }
+    Ok(())
 }
 
 async fn within<T>(patience: Duration, work: impl Future<Output = T>) -> Result<T, HttpError> {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,7 +32,8 @@ use crate::stalls::Patience;
 /// Retries last a few seconds, because a client may be waiting. Callers that can wait longer retry by themselves.
 const RETRIES: RetryConfig = RetryConfig {
     backoff: BackoffConfig {
-        init_backoff: Duration::from_millis(50),
+        // GCS accepts one change per second to an object, so the retries must outlast that.
+        init_backoff: Duration::from_millis(250),
         max_backoff: Duration::from_secs(1),
         base: 3.0,
     },
@@ -44,8 +46,8 @@ const RETRIES: RetryConfig = RetryConfig {
 /// S3 closes the connection after about 20 s anyway.
 const IDLE_TIMEOUT: &str = "15s";
 
-/// How often a deletion is tried. S3 reports a temporary fault for a single key inside a successful response, which the
-/// library does not retry.
+/// How often a deletion is tried. A store reports a temporary fault for a single key inside a successful response, which
+/// the library does not retry.
 const DELETIONS_MAX: usize = 3;
 
 /// The bucket at one URL.
@@ -84,7 +86,7 @@ impl Store {
                 let mut result = self.delete(&names).await;
                 for _ in 1..DELETIONS_MAX {
                     if result.as_ref().is_err_and(|error| error.answer == Answer::Final) {
-                        tokio::time::sleep(RETRIES.backoff.init_backoff).await;
+                        tokio::time::sleep(RETRIES.backoff.max_backoff).await;
                         result = self.delete(&names).await;
                     }
                 }
@@ -160,7 +162,7 @@ impl Store {
         let key = self.key(folder)?;
         let listed = match &self.pages {
             Some(pages) => {
-                let (delimiter, page_token) = (Some("/".into()), page.map(String::from));
+                let (delimiter, page_token) = (Some("/".into()), page.as_deref().map(String::from));
                 let options = PaginatedListOptions { delimiter, page_token, ..Default::default() };
                 let listed = pages.list_paginated(Some(&format!("{key}/")), options).await;
                 listed.map(|listed| (listed.result, listed.page_token))
@@ -183,6 +185,9 @@ impl Store {
         });
         // Azure ends a listing with an empty token.
         let next_page = next_page.filter(|token| !token.is_empty()).map(Into::into);
+        if next_page.is_some() && next_page == page {
+            return Err(unavailable(folder, "the store repeats a page of the listing"));
+        }
         Ok(BucketDone::Listed { objects: objects.chain(folders).collect(), next_page })
     }
 
@@ -237,8 +242,8 @@ fn connect(service: &Service) -> object_store::Result<Connection> {
 
     Ok(match service {
         Service::S3(name) => {
-            let mut builder =
-                AmazonS3Builder::from_env().with_bucket_name(name).with_retry(RETRIES);
+            let builder = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(RETRIES);
+            let mut builder = trim_variables(builder, "AWS_", AmazonS3Builder::with_config);
             if builder.get_config_value(&AmazonS3ConfigKey::Checksum).is_none() {
                 builder = builder.with_checksum_algorithm(Checksum::SHA256);
             }
@@ -258,7 +263,9 @@ fn connect(service: &Service) -> object_store::Result<Connection> {
             paged(builder.with_http_connector(Patience::DEFAULT).build()?)
         }
         Service::Google(name) => {
-            let mut builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(name);
+            let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(name);
+            let mut builder =
+                trim_variables(builder, "GOOGLE_", GoogleCloudStorageBuilder::with_config);
             let idle_timeout = GoogleConfigKey::Client(ClientConfigKey::PoolIdleTimeout);
             if builder.get_config_value(&idle_timeout).is_none() {
                 builder = builder.with_config(idle_timeout, IDLE_TIMEOUT);
@@ -266,7 +273,8 @@ fn connect(service: &Service) -> object_store::Result<Connection> {
             paged(builder.with_retry(RETRIES).with_http_connector(Patience::DEFAULT).build()?)
         }
         Service::Azure(name) => {
-            let mut builder = MicrosoftAzureBuilder::from_env().with_container_name(name);
+            let builder = MicrosoftAzureBuilder::from_env().with_container_name(name);
+            let mut builder = trim_variables(builder, "AZURE_", MicrosoftAzureBuilder::with_config);
             let idle_timeout = AzureConfigKey::Client(ClientConfigKey::PoolIdleTimeout);
             if builder.get_config_value(&idle_timeout).is_none() {
                 builder = builder.with_config(idle_timeout, IDLE_TIMEOUT);
@@ -275,6 +283,17 @@ fn connect(service: &Service) -> object_store::Result<Connection> {
         }
         Service::Directory(_) => (Box::new(LocalFileSystem::new().with_fsync(true)), None),
     })
+}
+
+/// Sets those variables again whose values have white space around them. A secret from a file often ends in a newline.
+fn trim_variables<B, K: FromStr>(builder: B, prefix: &str, set: fn(B, K, String) -> B) -> B {
+    let padded = std::env::vars_os().filter_map(|(name, value)| {
+        let (name, value) =
+            (name.to_str().filter(|name| name.starts_with(prefix))?, value.to_str()?);
+        let key = name.to_lowercase().parse().ok().filter(|_| value.trim() != value)?;
+        Some((key, value.trim().to_owned()))
+    });
+    padded.fold(builder, |builder, (key, value)| set(builder, key, value))
 }
 
 /// Converts the error of a request that does not need an existing object, such as a put or a listing. For such a

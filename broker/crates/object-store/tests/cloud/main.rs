@@ -2,17 +2,19 @@
 
 mod server;
 
+use corelog_base::io::bucket::BucketRequest;
 use corelog_object_store::Worker;
 use corelog_testkit::bucket::check_requests;
 
 #[test]
 fn each_cloud_obeys_all_requests_although_it_pages_and_throttles() {
     let endpoint = server::start();
+    let from_file = endpoint.clone() + "\n";
     for (name, value) in [
         ("AWS_ENDPOINT", &*endpoint),
         ("AWS_ENDPOINT_URL_S3", &endpoint),
-        ("AWS_SKIP_SIGNATURE", "true"),
-        ("GOOGLE_BASE_URL", &endpoint),
+        ("AWS_SKIP_SIGNATURE", "true\n"),
+        ("GOOGLE_BASE_URL", &from_file),
         ("GOOGLE_SKIP_SIGNATURE", "true"),
         ("GOOGLE_ALLOW_HTTP", "true"),
         ("AZURE_STORAGE_ACCOUNT_NAME", "company"),
@@ -29,5 +31,15 @@ fn each_cloud_obeys_all_requests_although_it_pages_and_throttles() {
     for url in ["s3://amazon/cluster", "gs://google/cluster", "az://azure/cluster"] {
         eprintln!("{url}");
         check_requests(|request| worker.execute_all([(url.into(), request)]).remove(0));
+    }
+
+    // None of these may look like the end of a listing, or go on forever.
+    for (folder, cause) in
+        [("proxy", "no listing"), ("truncated", "no continuation token"), ("endless", "repeats")]
+    {
+        let request = BucketRequest::List { folder: folder.into(), page: Some("1".into()) };
+        let error =
+            worker.execute_all([("s3://amazon/broken".into(), request)]).remove(0).unwrap_err();
+        assert!(error.cause.contains(cause), "{error}");
     }
 }

@@ -114,6 +114,17 @@ impl Store {
             };
         }
 
+        let listing =
+            |content| text(200, format!("<ListBucketResult>{content}</ListBucketResult>"));
+        match request.query.get("prefix").map(String::as_str) {
+            Some("broken/proxy/") => return text(200, "<html>Please log in.</html>".into()),
+            Some("broken/truncated/") => return listing("<IsTruncated>true</IsTruncated>"),
+            Some("broken/endless/") => {
+                return listing("<NextContinuationToken>1</NextContinuationToken>");
+            }
+            _ => {}
+        }
+
         match &*request.method {
             "PUT" => self.put(cloud, request),
             "GET" if request.query.contains_key("prefix") => self.list(cloud, &request),
