@@ -97,6 +97,7 @@ impl Input {
             // `cat` of several files leaves their marks on later lines.
             if line.starts_with(BYTE_ORDER_MARK.as_bytes()) {
                 line.drain(..BYTE_ORDER_MARK.len());
+                return Ok(read > BYTE_ORDER_MARK.len());
             }
         }
         // An empty file is one empty record.

@@ -47,6 +47,7 @@ fn input_that_would_be_misread_is_refused_with_its_cause() {
         assert!(ran.code == Some(2) && ran.stderr.contains(cause), "{input}: {}", ran.stderr);
     }
 
+    host.ok(&json[..2], "\u{feff}");
     host.ok(&json, r#"{"value":"exported","timestamp_ms":1799999999,"offset":7}"#);
     assert_eq!(host.ok(&["consume", "a"], ""), "exported\n");
 }
