@@ -7,7 +7,7 @@
 //!             ▲   │ failed                                                       │ detached, taken over, or recovered
 //!             └── ReadOnly ◀─────────────────────────────────────────────────────┘
 //! ```
-//! The record has no credentials. `shard/src/cluster/bucket/` does the work that the record calls for.
+//! The record has no credentials. `control-plane/src/bucket/` does the work that the record calls for.
 
 use corelog_base::codec::{
     DecodeError, Reader, Variants, Writer, fields, read_optional, variants, write_optional,

@@ -1,7 +1,7 @@
 //! State that only a follower keeps: its leader, its last acknowledgment, and how fresh its reads are.
 //!
 //! The follower's steps are in `member/following.rs`, and the entries that it receives pass through
-//! `shard/src/lanes/replication/incoming.rs`.
+//! `lanes/src/replication/incoming.rs`.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::lane_log::DiskState;

@@ -15,7 +15,7 @@
 //!
 //! A [`Leader`] sends nothing and reads no log. [`super::Replica`] (`member.rs`) feeds it acknowledgments and ticks,
 //! and turns its results into actions. The leader's per-follower state is in `follower_progress.rs`, and
-//! `shard/src/lanes/replication/sending.rs` sends the entries.
+//! `lanes/src/replication/sending.rs` sends the entries.
 
 use corelog_base::io::disk::OpId;
 use corelog_base::io::time::{Monotonic, Nanos};

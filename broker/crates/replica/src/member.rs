@@ -300,7 +300,7 @@ impl Replica {
     }
 
     /// Handles a message from another replica. `Append` goes to [`Self::accepts_entries`], `InstallSnapshot` to
-    /// [`Self::on_snapshot`], and repair messages to `shard/src/lanes/replication/`.
+    /// [`Self::on_snapshot`], and repair messages to `lanes/src/replication/`.
     pub fn on_message(
         &mut self,
         from: BrokerId,

@@ -1,5 +1,5 @@
 //! A replica's vote: the two epochs that it must remember across a crash, and their on-disk format. As in Raft, the
-//! vote keeps a replica from following an older leader after a restart. `shard/src/lanes/replication/vote_file.rs`
+//! vote keeps a replica from following an older leader after a restart. `lanes/src/replication/vote_file.rs`
 //! writes it.
 //!
 //! The file has two blocks, written alternately:
@@ -9,7 +9,7 @@
 //! ```
 //! If both blocks are readable, the one with the higher number wins. If one is unreadable, it may have held the later
 //! vote, so the promise is unknown. The replica then stays inactive until it can make a new promise
-//! (`shard/src/lanes/replication/lost_vote.rs`).
+//! (`lanes/src/replication/lost_vote.rs`).
 //!
 //! A power failure alone cannot cause this. Two votes differ only in the first 512 bytes of a block, and a device tears
 //! writes only between sectors, so the block holds either the old or the new vote. The vote is lost only if the device

@@ -20,21 +20,16 @@
 //! those owners, such as `ProduceHandler`. Owners and handlers get the `Cx` of the step: time, memory, effects,
 //! configuration, metadata, counters.
 //!
-//! A folder imports only from the folders below it in this table. A test enforces this.
+//! This crate has the data path and the wiring. The other owners are in the crates `step`, `connections`, `lanes`,
+//! `hosts` and `control-plane`. A folder imports only from the folders below it in this table, which a test enforces.
 //!
 //! | folder | subject |
 //! | --- | --- |
 //! | `state` | the wiring, which routes events; `state/dispatch.rs` is the single entry point for requests |
 //! | `admin` | requests about topics, counters and disk space |
-//! | `cluster` | the controller: metadata changes, on shard 0 |
-//! | `moves` | the export and import of partitions that move to another lane |
+//! | `moves` | the export and the import of a partition that moves to another lane |
 //! | `data` | produce and its acknowledgments, fetch, offsets, deletion of records |
-//! | `hosted` | state machines on a partition: consumer groups, work queues and transactional ids |
-//! | `route` | requests whose subject belongs to other shards |
 //! | `observe` | stage times, slow requests, health reports |
-//! | `lanes` | the lanes with a replica here, their partitions and their replication |
-//! | `wire` | connections and frames; `wire/connections.rs` is the single exit point for results |
-//! | `step` | events, effects, the `Cx`, the memory budget, timers |
 //!
 //! Invariants:
 //! - A step is short (I25). Backlogs share one slice in an `Event::Turn`, and costly batches are offloaded.
@@ -44,16 +39,10 @@
 #![forbid(unsafe_code)]
 
 mod admin;
-mod cluster;
 mod data;
-mod hosted;
-mod lanes;
 mod moves;
 mod observe;
-mod route;
 mod state;
-mod step;
-mod wire;
 
 use std::sync::Arc;
 
@@ -63,18 +52,17 @@ use corelog_base::io::random::Random;
 use corelog_base::io::time::Now;
 use corelog_controller::view::View;
 use corelog_protocol::ids::LaneId;
+pub use corelog_step::config::{FirstAdmin, KafkaSettings, SecurityConfig, ShardConfig};
+use corelog_step::context::{Common, Cx};
+pub use corelog_step::counters::ShardCounters;
+use corelog_step::effect::Effects;
+pub use corelog_step::event::CoreSample;
+use corelog_step::event::Event;
+pub use corelog_step::work::{AccountWork, Work};
+pub use corelog_step::{admission, config, counters, effect, event, message};
 
 use crate::state::ShardState;
 pub use crate::state::test_access;
-pub use crate::step::config::{FirstAdmin, KafkaSettings, SecurityConfig, ShardConfig};
-use crate::step::context::{Common, Cx};
-pub use crate::step::counters::ShardCounters;
-use crate::step::effect::Effects;
-pub use crate::step::event::CoreSample;
-use crate::step::event::Event;
-use crate::step::lane_index::LaneIndex;
-pub use crate::step::work::{AccountWork, Work};
-pub use crate::step::{admission, config, counters, effect, event, message};
 
 /// One core's part of a broker: its components, and the state that they have in common.
 pub struct Shard {

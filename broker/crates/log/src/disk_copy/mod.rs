@@ -9,7 +9,7 @@
 //! whose disk may be full. A failure of the copy does not fail the log.
 //!
 //! The vote is not copied. The replica creates a new one as if it had lost its vote
-//! (`shard/src/lanes/replication/lost_vote.rs`).
+//! (`lanes/src/replication/lost_vote.rs`).
 
 mod source;
 

@@ -3,7 +3,7 @@
 //!
 //! This file also covers the other case in which a replica drops entries: the leader's log starts beyond the end of the
 //! replica's log, so the replica installs the leader's snapshot. Entries that can be repaired in place never get here;
-//! see `shard/src/lanes/replication/repair.rs`.
+//! see `lanes/src/replication/repair.rs`.
 
 use corelog_base::io::time::Monotonic;
 use corelog_base::lane_log::{LaneLog, Resume};

@@ -1,5 +1,5 @@
 //! A leader's steps: it announces itself, commits entries, and stops serving when it loses its quorum. The entries are
-//! sent by `shard/src/lanes/replication/sending.rs`.
+//! sent by `lanes/src/replication/sending.rs`.
 
 use std::collections::VecDeque;
 

@@ -12,8 +12,7 @@ use corelog_protocol::message::{
     ACCESS_ENTRY_BYTES_MAX, ACCESS_PAGE_MAX, AccessChange, AccessDescribe, AccessDescribeReply,
     AccessEdit, AccessQuestion, AccessSubject, AdminCall, UserInfo,
 };
-
-use crate::Cx;
+use corelog_step::Cx;
 
 const NEVER_MATCHES: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,

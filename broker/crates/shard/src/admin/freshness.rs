@@ -3,11 +3,10 @@
 
 use corelog_api::refusal::{MAJORITY_DOWN, METADATA_LOST, NOT_CAUGHT_UP, RECOVERING, REMOVED};
 use corelog_api::{AdminRequest, Freshness, Refusal};
+use corelog_connections::Links;
+use corelog_control_plane::Controller;
 use corelog_protocol::ErrorCode;
-
-use crate::Cx;
-use crate::cluster::Controller;
-use crate::wire::Links;
+use corelog_step::Cx;
 
 const NO_QUORUM: Refusal = Refusal {
     code: ErrorCode::NoQuorum,

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use corelog_api::{LiveView, Reply};
 use corelog_base::io::time::Nanos;
+use corelog_connections::Links;
+use corelog_step::Cx;
 
-use crate::Cx;
 use crate::observe::health::HealthExchange;
-use crate::wire::Links;
 
 /// A broker that is not alive counts as recently seen until it has been silent for this long. This is also the time
 /// after which librdkafka forgets an unused coordinator. `without_topics` in the Kafka Metadata handler explains why

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use corelog_api::Refusal;
 use corelog_api::refusal::Detail;
+use corelog_control_plane::moves::describe_move;
 use corelog_controller::moves::{Destination, Move, MoveError, MoveStep, Phase, Selection};
 use corelog_controller::{Change, State};
 use corelog_protocol::ErrorCode;
@@ -11,10 +12,9 @@ use corelog_protocol::ids::LaneId;
 use corelog_protocol::message::{
     MoveAction, MoveAdvance, MoveList, MoveListReply, MovePlan, MovePlanReply,
 };
+use corelog_step::Cx;
 
 use super::topics::check_pool;
-use crate::Cx;
-use crate::cluster::moves::describe_move;
 
 pub(crate) fn list(cx: &Cx<'_>, request: &MoveList) -> MoveListReply {
     let state = cx.view.state();

@@ -8,18 +8,17 @@ use corelog_api::{DirectoryReport, ReplicaSize, SpacePage, Volume};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::PARTITIONS_PER_TOPIC_MAX;
 use corelog_controller::Topic;
+use corelog_lanes::Lanes;
+use corelog_lanes::lane::{Lane, LaneState};
 use corelog_log::{LogSpace, PartitionBytes};
 use corelog_protocol::ids::{LaneId, PartitionId, TopicId};
 use corelog_protocol::message::{
     DirectoryFiles, DirectorySpace, Space, SpaceReply, TOPIC_LIST_MAX, TopicSpace,
 };
 use corelog_replica::DeletedUsage;
-
-use crate::Cx;
-use crate::lanes::Lanes;
-use crate::lanes::lane::{Lane, LaneState};
-use crate::step::event::DirectoryMeasure;
-use crate::step::log_config::reserve_bytes;
+use corelog_step::Cx;
+use corelog_step::event::DirectoryMeasure;
+use corelog_step::log_config::reserve_bytes;
 
 /// Growth in disk usage is averaged over one to two periods of this length.
 const GROWTH_PERIOD: Nanos = Nanos::from_millis(5 * 60_000);

@@ -1,21 +1,21 @@
 //! Status requests: the counters of this shard, filtered by a name prefix.
 
+use corelog_connections::{Connections, Links};
+use corelog_control_plane::degraded::DegradedBrokers;
+use corelog_hosts::groups::Groups;
+use corelog_hosts::queues::Queues;
+use corelog_hosts::transactions::Coordinators;
+use corelog_lanes::Lanes;
+use corelog_lanes::lane::Lane;
+use corelog_lanes::partitions::Partitions;
 use corelog_log::LogCounters;
 use corelog_protocol::ids::LaneId;
 use corelog_protocol::message::{COUNTERS_MAX, ShardCounters as WireCounters, StatusReply};
+use corelog_step::Cx;
+use corelog_step::lifecycle::Lifecycle;
 
-use crate::Cx;
-use crate::cluster::degraded::DegradedBrokers;
 use crate::data::fetch::Fetches;
-use crate::hosted::groups::Groups;
-use crate::hosted::queues::Queues;
-use crate::hosted::transactions::Coordinators;
-use crate::lanes::Lanes;
-use crate::lanes::lane::Lane;
-use crate::lanes::partitions::Partitions;
 use crate::observe::recorder::Recorder;
-use crate::step::lifecycle::Lifecycle;
-use crate::wire::{Connections, Links};
 
 /// Reads the counters of all the shard's components.
 pub(crate) struct Counters<'a> {

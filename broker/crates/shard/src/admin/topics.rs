@@ -12,9 +12,14 @@ use corelog_api::{
 };
 use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_base::planted::{Bug, is_planted};
+use corelog_control_plane::refusal_of_outcome;
+use corelog_control_plane::topic_info::{
+    TOPIC_BYTES, delete_grace_ms, describe_topic, replicas_of, topic_info_bytes_max,
+};
 use corelog_controller::deleted::DeletedTopic;
 use corelog_controller::topic::{AUDIT_TOPIC, is_internal_name};
 use corelog_controller::{Change, ConfigEdit, ConfigKey, Topic, TopicConfigs, TopicSettings};
+use corelog_lanes::Lanes;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::TopicId;
@@ -25,13 +30,7 @@ use corelog_protocol::message::{
     TopicPurge, TopicSummary, TopicUndelete, is_state_topic,
 };
 use corelog_protocol::pool::PoolName;
-
-use crate::Cx;
-use crate::cluster::refusal_of_outcome;
-use crate::cluster::topic_info::{
-    TOPIC_BYTES, delete_grace_ms, describe_topic, replicas_of, topic_info_bytes_max,
-};
-use crate::lanes::Lanes;
+use corelog_step::Cx;
 
 /// Upper bound on the size of an entry in a list of deleted topics, which has two timestamps more than a live one.
 const DELETED_TOPIC_BYTES: usize = TOPIC_BYTES + 32;

@@ -6,13 +6,12 @@ use corelog_api::refusal::OVERLOADED;
 use corelog_api::{Allowed, Caller, Callers, Refusal, Request};
 use corelog_base::account::{Charge, Use};
 use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_connections::route::held_bytes;
+use corelog_control_plane::ViewTicket;
 use corelog_replica::ConfirmationTicket;
-
-use crate::cluster::ViewTicket;
-use crate::route::held_bytes;
-use crate::step::loan::{Loan, Permits};
-use crate::step::turns::Demand;
-use crate::{Cx, LaneIndex};
+use corelog_step::loan::{Loan, Permits};
+use corelog_step::turns::Demand;
+use corelog_step::{Cx, LaneIndex};
 
 /// Maximum number of requests that may wait on one shard.
 const WAITING_MAX: usize = 16_384;

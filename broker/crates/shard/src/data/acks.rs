@@ -6,18 +6,18 @@ use std::mem::take;
 
 use corelog_api::{Refusal, Reply};
 use corelog_base::io::time::Monotonic;
+use corelog_lanes::batch::NewBatch;
+use corelog_lanes::pending::PendingAck;
+use corelog_lanes::stage_clock::saturating_ns;
 use corelog_log::{Appended, KnownBatch};
 use corelog_protocol::entry::entry_bytes;
 use corelog_protocol::ids::Lsn;
 use corelog_protocol::message::SlowOutcome;
 use corelog_protocol::produce::{ProduceAck, StageTimes};
 use corelog_protocol::{Durability, ErrorCode};
+use corelog_step::{Cx, LaneIndex};
 
 use super::produce::ProduceHandler;
-use crate::lanes::batch::NewBatch;
-use crate::lanes::pending::PendingAck;
-use crate::lanes::stage_clock::saturating_ns;
-use crate::{Cx, LaneIndex};
 
 const STORAGE_FAILED: Refusal = Refusal::new(
     ErrorCode::StorageFailed,

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use corelog_controller::moves::Move;
 use corelog_controller::{State, Topic};
+use corelog_lanes::Lanes;
+use corelog_lanes::inspection::BatchRules;
+use corelog_lanes::partitions::{Partitions, open_in_log};
 use corelog_protocol::ids::{LaneId, PartitionId, TopicId};
+use corelog_step::Cx;
 
 use super::fetch::Fetches;
-use crate::Cx;
-use crate::lanes::Lanes;
-use crate::lanes::inspection::BatchRules;
-use crate::lanes::partitions::{Partitions, open_in_log};
 
 /// Borrows the state that changes when partitions are opened or closed.
 pub(crate) struct Assignment<'a> {

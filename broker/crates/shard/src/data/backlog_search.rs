@@ -13,9 +13,8 @@ use corelog_protocol::batch::BatchHeader;
 use corelog_protocol::entry::{Entries, EntryHeader};
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::OffsetsAnswer;
-
-use crate::Cx;
-use crate::step::work::cost;
+use corelog_step::Cx;
+use corelog_step::work::cost;
 
 /// A backlog of more offsets than this is not counted exactly. Such a backlog is read only if it contains aborted
 /// records. If it contains none, a real record must be near its start.

@@ -4,13 +4,12 @@
 use std::collections::BTreeMap;
 
 use corelog_base::io::time::Nanos;
+use corelog_hosts::transactions::Coordinators;
+use corelog_lanes::Lanes;
 use corelog_log::CutProgress;
 use corelog_protocol::ids::{Epoch, LaneId};
 use corelog_remote_log::cut::{CutAddress, CutMessage, CutStep};
-
-use crate::Cx;
-use crate::hosted::transactions::Coordinators;
-use crate::lanes::Lanes;
+use corelog_step::Cx;
 
 /// Maximum time for which the journals of transactions, groups and queues are held back.
 const HOLD_MAX: Nanos = Nanos::from_millis(250);

@@ -5,19 +5,18 @@ use corelog_api::refusal::{INTERNAL_TOPIC, MOVING, NOT_LEADER, UNKNOWN_PARTITION
 use corelog_api::{Caller, Refusal, Reply};
 use corelog_base::account::{Charge, Use};
 use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_connections::Connections;
+use corelog_connections::route::unknown_partition;
+use corelog_hosts::groups::Groups;
+use corelog_lanes::Lanes;
+use corelog_lanes::lane::LaneState;
+use corelog_lanes::own_batch::append_refusal;
+use corelog_lanes::partitions::Partitions;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Epoch, Offset};
 use corelog_protocol::message::DeleteRecords;
-
-use crate::hosted::groups::Groups;
-use crate::lanes::Lanes;
-use crate::lanes::lane::LaneState;
-use crate::lanes::own_batch::append_refusal;
-use crate::lanes::partitions::Partitions;
-use crate::route::unknown_partition;
-use crate::step::loan::Permits;
-use crate::wire::Connections;
-use crate::{Cx, LaneIndex};
+use corelog_step::loan::Permits;
+use corelog_step::{Cx, LaneIndex};
 
 /// Limits the number of deletion requests that may wait on one shard, because each step checks all of them.
 pub(crate) type DeletionPermits = Permits<128>;

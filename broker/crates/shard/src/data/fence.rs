@@ -10,16 +10,16 @@ use corelog_api::refusal::UNKNOWN_PARTITION;
 use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_base::producer::ProducerEpoch;
+use corelog_lanes::batch::NewBatch;
 use corelog_log::{Appended, DedupResult, ProducerInfo, TransactionEntry};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::PRODUCER_EPOCH_MAX;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_protocol::produce::Intent;
+use corelog_step::{Cx, LaneIndex};
 
 use super::produce::{NotAppended, OUTSIDE_TRANSACTION, ProduceHandler, open_number};
 use super::sequences;
-use crate::lanes::batch::NewBatch;
-use crate::{Cx, LaneIndex};
 
 const UPGRADE_REQUIRED: Refusal = Refusal::new(
     ErrorCode::UpgradeRequired,

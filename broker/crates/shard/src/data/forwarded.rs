@@ -3,14 +3,14 @@
 
 use corelog_api::refusal::OVERLOADED;
 use corelog_base::account::{Account, Use, share};
+use corelog_lanes::batch::NewBatch;
+use corelog_lanes::waiting::Source;
 use corelog_protocol::ids::PartitionId;
+use corelog_step::loan::Loan;
+use corelog_step::work::{Payer, cost};
+use corelog_step::{Cx, LaneIndex};
 
 use super::produce::{EXPIRED, NotAppended, ProduceHandler};
-use crate::lanes::batch::NewBatch;
-use crate::lanes::waiting::Source;
-use crate::step::loan::Loan;
-use crate::step::work::{Payer, cost};
-use crate::{Cx, LaneIndex};
 
 #[derive(PartialEq, Eq)]
 enum Attempt {

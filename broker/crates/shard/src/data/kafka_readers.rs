@@ -11,12 +11,11 @@ use std::sync::Arc;
 use corelog_base::account::Account;
 use corelog_base::io::time::Nanos;
 use corelog_controller::{Change, Topic};
+use corelog_lanes::partitions::ReadTimes;
 use corelog_log::PartitionBounds;
 use corelog_protocol::ids::{Offset, PartitionId, TopicId};
 use corelog_protocol::message::FetchPartition;
-
-use crate::Cx;
-use crate::lanes::partitions::ReadTimes;
+use corelog_step::Cx;
 
 /// The most entries in each table. Together they take less than 2 MiB.
 const READERS_MAX: usize = 16_384;

@@ -13,26 +13,26 @@ use corelog_base::io::task::{Pending, Task};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::SLICE_WORK;
 use corelog_base::planted::{Bug, is_planted};
+use corelog_connections::Connections;
+use corelog_connections::route::{CallerIndex, refused_offsets, unknown_partition};
+use corelog_lanes::Lanes;
+use corelog_lanes::lane::{Lane, ReadOwner};
+use corelog_lanes::partitions::Partitions;
 use corelog_log::{LoadId, Lookup, Read, ReadId, TimestampFilter};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::compression::Codec;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{OffsetSearch, OffsetsAnswer, OffsetsQuery};
+use corelog_step::lifecycle::Lifecycle;
+use corelog_step::loan::Loan;
+use corelog_step::offload::TaskOwner;
+use corelog_step::turns::{Demand, Turns};
+use corelog_step::work::cost;
+use corelog_step::{Cx, LaneIndex};
 
 use super::backlog_search::{self, BacklogSearch, EXACT_OFFSETS_MAX};
 use super::kafka_readers::KafkaReaders;
 use super::timestamp_search::{CostlyBatch, READ_BYTES, SearchStep, TimestampSearch};
-use crate::lanes::Lanes;
-use crate::lanes::lane::{Lane, ReadOwner};
-use crate::lanes::partitions::Partitions;
-use crate::route::{CallerIndex, refused_offsets, unknown_partition};
-use crate::step::lifecycle::Lifecycle;
-use crate::step::loan::Loan;
-use crate::step::offload::TaskOwner;
-use crate::step::turns::{Demand, Turns};
-use crate::step::work::cost;
-use crate::wire::Connections;
-use crate::{Cx, LaneIndex};
 
 /// Work budget of one request per turn. The last batch may exceed it.
 const TURN_WORK: u64 = SLICE_WORK / 4;

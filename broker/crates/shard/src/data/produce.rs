@@ -19,6 +19,18 @@ use corelog_base::io::time::Monotonic;
 use corelog_base::limits::RETRY_AFTER_MS;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_base::producer::{ProducerEpoch, is_foreign};
+use corelog_connections::route::unknown_partition;
+use corelog_connections::{Connections, Flow, Wait, loans, rights};
+use corelog_hosts::groups::Groups;
+use corelog_hosts::queues::Queues;
+use corelog_lanes::Lanes;
+use corelog_lanes::batch::{CheckedBatch, NewBatch, deadline_of};
+use corelog_lanes::inspection::{
+    BATCH_TOO_LARGE, Inspected, Inspector, RENAMED, storable_bytes_max,
+};
+use corelog_lanes::own_batch::append_refusal;
+use corelog_lanes::partitions::Partitions;
+use corelog_lanes::stage_clock::saturating_ns;
 use corelog_log::{AppendError, Body, DedupResult, Log, NewEntry, ProducerInfo, TransactionNumber};
 use corelog_protocol::access::ResourceKind;
 use corelog_protocol::batch::{BatchError, set_max_timestamp};
@@ -26,29 +38,17 @@ use corelog_protocol::entry::EntryKind;
 use corelog_protocol::produce::{Intent, Produce};
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_replica::Leader;
+use corelog_step::admission::Line;
+use corelog_step::loan::QUIET_BYTES;
+use corelog_step::pause::QuietWriteGroup;
+use corelog_step::work::cost;
+use corelog_step::{Cx, LaneIndex};
 
 use super::fence::check_conditional;
 use super::fetch::Fetches;
 use super::sequences::{self, may_begin_anywhere};
 use super::transactions::{Participants, open_transaction, require_room};
-use crate::hosted::groups::Groups;
-use crate::hosted::queues::Queues;
-use crate::lanes::Lanes;
-use crate::lanes::batch::{CheckedBatch, NewBatch, deadline_of};
-use crate::lanes::inspection::{
-    BATCH_TOO_LARGE, Inspected, Inspector, RENAMED, storable_bytes_max,
-};
-use crate::lanes::own_batch::append_refusal;
-use crate::lanes::partitions::Partitions;
-use crate::lanes::stage_clock::saturating_ns;
 use crate::observe::recorder::Recorder;
-use crate::route::unknown_partition;
-use crate::step::admission::Line;
-use crate::step::loan::QUIET_BYTES;
-use crate::step::pause::QuietWriteGroup;
-use crate::step::work::cost;
-use crate::wire::{Connections, Flow, Wait, loans, rights};
-use crate::{Cx, LaneIndex};
 
 /// Why a batch was not appended.
 pub(super) enum NotAppended {

@@ -4,15 +4,15 @@ use corelog_api::refusal::OVERLOADED;
 use corelog_api::{Dialect, Refusal};
 use corelog_base::account::Account;
 use corelog_base::limits::{PRODUCERS_MAX, RETRY_AFTER_MS};
+use corelog_lanes::batch::NewBatch;
+use corelog_lanes::retries::Verdict;
 use corelog_log::{DedupResult, Log, ProducerInfo};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{PartitionId, ProducerId};
 use corelog_protocol::produce::Intent;
+use corelog_step::{Cx, LaneIndex};
 
 use super::produce::{NotAppended, ProduceHandler};
-use crate::lanes::batch::NewBatch;
-use crate::lanes::retries::Verdict;
-use crate::{Cx, LaneIndex};
 
 const OF_ENDED_TRANSACTION: Refusal = Refusal::new(
     ErrorCode::InvalidTransactionState,

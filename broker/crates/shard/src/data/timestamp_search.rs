@@ -13,9 +13,8 @@ use corelog_protocol::batch::{BatchHeader, BatchView, Effort};
 use corelog_protocol::compression::{Codec, PackFault};
 use corelog_protocol::entry::{Entries, EntryHeader};
 use corelog_protocol::ids::Offset;
-
-use crate::Cx;
-use crate::step::work::cost;
+use corelog_step::Cx;
+use corelog_step::work::cost;
 
 /// Size of one read in bytes, equal to the distance between two entries of the log's index.
 pub(super) const READ_BYTES: u32 = 64 << 10;

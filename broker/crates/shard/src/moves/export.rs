@@ -11,6 +11,8 @@ use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_base::limits::FRAME_BYTES_HARD;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::moves::Route;
+use corelog_hosts::reader::{EntryNote, Found, Reader};
+use corelog_lanes::lane::{Lane, ReadOwner};
 use corelog_log::{Log, Read, ReadId, TransactionNumber};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{
@@ -19,13 +21,11 @@ use corelog_protocol::batch::{
 use corelog_protocol::entry::Entries;
 use corelog_protocol::ids::{Lsn, Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{MoveExport, MoveExportReply, MovePosition};
+use corelog_step::Cx;
+use corelog_step::work::cost;
 
 use super::chunk::{Chunk, Jump, Part, Trailer};
 use super::{MOVE_CHANGED, started_move};
-use crate::Cx;
-use crate::hosted::reader::{EntryNote, Found, Reader};
-use crate::lanes::lane::{Lane, ReadOwner};
-use crate::step::work::cost;
 
 /// After this time an export replies with what it has. It is below the usual timeout of a seal, so that the client learns
 /// which transaction is in the way.

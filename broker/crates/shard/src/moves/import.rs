@@ -8,18 +8,18 @@ use corelog_api::Refusal;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::Change;
 use corelog_controller::moves::{MoveStep, Route};
+use corelog_lanes::lane::Lane;
+use corelog_lanes::own_batch::{self, append_refusal};
 use corelog_log::{AppendError, Log, Retention};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{BatchHeader, BatchView};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{MoveImport, MoveImportReply, MovePosition};
+use corelog_step::Cx;
+use corelog_step::work::cost;
 
 use super::chunk::{Chunk, Part};
 use super::{MOVE_CHANGED, started_move};
-use crate::Cx;
-use crate::lanes::lane::Lane;
-use crate::lanes::own_batch::{self, append_refusal};
-use crate::step::work::cost;
 
 /// An import may use this fraction of the lane's commit backlog. Producers are refused when the backlog is full.
 const BACKLOG_DIVISOR: usize = 4;

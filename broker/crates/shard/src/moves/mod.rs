@@ -1,7 +1,7 @@
 //! Runs the requests that copy a moving partition from its source lane (`export`) to its target lane (`import`).
 //!
 //! A shard keeps nothing about a move between two requests. The metadata has the move's phase, and the end of the
-//! partition in the target's log says how far the copy has come. `lanes/seal.rs` pauses the writes at the end of a move.
+//! partition in the target's log says how far the copy has come. `lanes/src/seal.rs` pauses the writes at the end of a move.
 
 mod chunk;
 mod export;
@@ -14,21 +14,21 @@ use corelog_api::{Caller, Refusal, Reply};
 use corelog_base::account::{Charge, Use};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_connections::Connections;
 use corelog_controller::moves::{Move, Phase};
 use corelog_controller::{Change, View};
 use corelog_health::report::Fault;
+use corelog_hosts::Leadership;
+use corelog_lanes::Lanes;
 use corelog_log::{Read, ReadId};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::LaneId;
 use corelog_protocol::message::{MoveReply, MoveRequest};
+use corelog_step::loan::{Loan, Permits};
+use corelog_step::{Cx, LaneIndex};
 
 use self::export::Export;
 use self::import::Import;
-use crate::hosted::Leadership;
-use crate::lanes::Lanes;
-use crate::step::loan::{Loan, Permits};
-use crate::wire::Connections;
-use crate::{Cx, LaneIndex};
 
 /// The size of a chunk, which its last batch may exceed. An import delays the lane's other writes by one write of this size.
 const CHUNK_BYTES: usize = 512 << 10;

@@ -11,8 +11,7 @@ use corelog_controller::BROKERS_MAX;
 use corelog_health::report::{OutOfSync, REPORT_BYTES_MAX};
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::HealthReply;
-
-use crate::Cx;
+use corelog_step::Cx;
 
 /// A health result is served until it reaches this age. The evaluation runs every second, unless a shard does not
 /// respond.

@@ -1,14 +1,14 @@
 //! Passes each admin request to its handler. By this point, `dispatch` has already checked and routed the request.
 
 use corelog_api::{AdminRequest, Caller, GroupAlter, Refusal, Reply, Rights, Subject, TopicEdit};
+use corelog_connections::list_clients;
 use corelog_controller::Change;
+use corelog_hosts::queues::dead_letters::check_group_configs;
 use corelog_protocol::message::{AdminAnswer, AdminCall};
+use corelog_step::Cx;
 
 use super::ShardState;
-use crate::Cx;
 use crate::admin::{access, bucket, live_view, moves, topics};
-use crate::hosted::queues::dead_letters::check_group_configs;
-use crate::wire::list_clients;
 
 /// What happens next to an admin request once its handler has accepted it.
 enum Next {

@@ -10,17 +10,17 @@ use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketResult};
 use corelog_base::io::disk::OpId;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::CLUSTER_VERSION_0_5;
+use corelog_control_plane::{Proposer, awaits_own_bucket};
 use corelog_log::{BucketAccess, RepairRequest};
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_remote_log::cut::{CutAddress, CutMessage};
+use corelog_step::Cx;
+use corelog_step::effect::Effect;
+use corelog_step::message::ShardMessage;
+use corelog_step::turns::Demand;
+use corelog_step::work::cost;
 
 use super::ShardState;
-use crate::Cx;
-use crate::cluster::{Proposer, awaits_own_bucket};
-use crate::step::effect::Effect;
-use crate::step::message::ShardMessage;
-use crate::step::turns::Demand;
-use crate::step::work::cost;
 
 /// Size of a pack, if the shard has the memory for it.
 const PACK_BYTES_MAX: usize = 16 << 20;

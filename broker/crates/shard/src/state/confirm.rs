@@ -6,7 +6,7 @@
 //!
 //! | request | waits until a quorum has confirmed |
 //! | --- | --- |
-//! | topic requests and cluster operations | the view, see `cluster/view_check.rs` |
+//! | topic requests and cluster operations | the view, see `control-plane/src/view_check.rs` |
 //! | offsets, record deletion, a fetch beyond the high watermark | the leadership of their lanes, see `confirmation.rs` in `corelog_replica` |
 //! | listing transactions and producers | the leadership of their lane |
 //! | group or queue requests, unless from an active member or worker | the leadership of its lane |
@@ -17,15 +17,15 @@ use corelog_api::refusal::{CANCELED, NOT_LEADER, STOPPING};
 use corelog_api::transaction::TransactionRequest;
 use corelog_api::{Allowed, Caller, Callers, Refusal, Request};
 use corelog_base::planted::{Bug, is_planted};
+use corelog_connections::loans;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{FetchPartition, GroupRequest, QueueRequest};
 use corelog_replica::ConfirmationTicket;
+use corelog_step::{Cx, LaneIndex};
 
 use super::ShardState;
 use crate::admin::freshness;
 use crate::admin::unconfirmed::{Tickets, UnconfirmedRequest};
-use crate::wire::loans;
-use crate::{Cx, LaneIndex};
 
 /// Maximum number of waiting requests that one step checks.
 const REQUESTS_PER_STEP: usize = 256;

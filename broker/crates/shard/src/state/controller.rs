@@ -6,16 +6,18 @@ use std::sync::Arc;
 use corelog_api::{Caller, Refusal};
 use corelog_base::io::random::Random;
 use corelog_base::limits::CLUSTER_VERSION_0_7;
+use corelog_control_plane::{
+    Controller, ControllerHandler, NotProposed, Progress, Proposer, Received,
+};
 use corelog_controller::{Change, Command};
 use corelog_log::{RecoveryReport, Replayed};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, ShardId};
 use corelog_replica::{LaneReport, Loss};
+use corelog_step::message::ShardMessage;
+use corelog_step::{Cx, LaneIndex};
 
 use super::ShardState;
-use crate::cluster::{Controller, ControllerHandler, NotProposed, Progress, Proposer, Received};
-use crate::step::message::ShardMessage;
-use crate::{Cx, LaneIndex};
 
 const NOT_SHARD_ZERO: Refusal =
     Refusal::new(ErrorCode::NotLeader, "only shard 0 has the controller");

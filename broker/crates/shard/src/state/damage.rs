@@ -1,11 +1,11 @@
 //! The shard's reaction to unreadable entries. The shard writes a log line about them. If they cannot be repaired, the
 //! replica steps down or truncates its log.
 
+use corelog_lanes::replication::Reopen;
 use corelog_protocol::ids::Lsn;
+use corelog_step::{Cx, LaneIndex};
 
 use super::ShardState;
-use crate::lanes::replication::Reopen;
-use crate::{Cx, LaneIndex};
 
 impl ShardState {
     /// Called when an entry that was durable can no longer be read.

@@ -2,11 +2,11 @@
 
 use corelog_api::refusal::NOT_LEADER;
 use corelog_api::{Caller, Denied, DenyReason, Invalid, Refusal, Request};
+use corelog_connections::route::unknown_partition;
 use corelog_protocol::ErrorCode;
+use corelog_step::Cx;
 
 use super::ShardState;
-use crate::Cx;
-use crate::route::unknown_partition;
 
 impl ShardState {
     /// Refuses a request. A multi-partition request is answered per partition, so its allowed partitions are still

@@ -19,19 +19,19 @@ use corelog_api::{
 };
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::Nanos;
+use corelog_connections::route::{Merged, Part, partition_owner};
+use corelog_connections::{Flow, ReaderId, loans, rights};
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_protocol::message::AdminCall;
+use corelog_step::Cx;
+use corelog_step::work::cost;
 
 use super::ShardState;
 use super::denial::refusal_of;
-use crate::Cx;
 use crate::admin::{access, freshness, space};
 use crate::data::fetch::Fetches;
 use crate::moves::lane_of;
-use crate::route::{Merged, Part, partition_owner};
-use crate::step::work::cost;
-use crate::wire::{Flow, ReaderId, loans, rights};
 
 /// For this long after a partition has moved to another shard, native producers are redirected there.
 const REDIRECT_TIME: Nanos = Nanos::from_secs(2);

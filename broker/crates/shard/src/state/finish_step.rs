@@ -1,22 +1,22 @@
 //! The end of each step: handles log events, runs fetches, sends replies, and requests the next turn and deadline. If
-//! the step has no time slice, only prompt work runs here (see `step/turns.rs`).
+//! the step has no time slice, only prompt work runs here (see `step/src/turns.rs`).
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::jobs::JobId;
 use corelog_base::io::memory::Piece;
+use corelog_control_plane::Controller;
+use corelog_lanes::LaneCursor;
+use corelog_lanes::lane::{LaneState, ReadOwner, ReadRole};
 use corelog_log::{LoadId, LogEvent, LogFailure, Read, ReadId, RecoveryReport};
 use corelog_protocol::ids::LaneId;
+use corelog_step::message::ShardMessage;
+use corelog_step::timers::Tick;
+use corelog_step::turns::Demand;
+use corelog_step::work::cost;
+use corelog_step::{Cx, LaneIndex};
 
 use super::ShardState;
-use crate::cluster::Controller;
 use crate::data::fetch::DamagedRead;
-use crate::lanes::LaneCursor;
-use crate::lanes::lane::{LaneState, ReadOwner, ReadRole};
-use crate::step::message::ShardMessage;
-use crate::step::timers::Tick;
-use crate::step::turns::Demand;
-use crate::step::work::cost;
-use crate::{Cx, LaneIndex};
 
 impl ShardState {
     pub(super) fn finish_step(&mut self, cx: &mut Cx<'_>) {

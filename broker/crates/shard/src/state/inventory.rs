@@ -12,11 +12,12 @@ use corelog_health::observation::Inventory;
 use corelog_health::report::Fault;
 use corelog_protocol::ids::{LaneId, PartitionId};
 use corelog_protocol::message::{GROUP_HOMES, GroupState};
+use corelog_step::effect::Effects;
+use corelog_step::{Cx, LaneIndex};
 
 use super::ShardState;
+use crate::Shard;
 use crate::data::transactions;
-use crate::step::effect::Effects;
-use crate::{Cx, LaneIndex, Shard};
 
 /// Number of partitions that one slice visits.
 const SLICE_ITEMS: usize = 2_048;

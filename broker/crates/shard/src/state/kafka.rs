@@ -1,11 +1,11 @@
-//! Passes Kafka requests to `dispatch`: both producers' batches and the calls made by the exchanges in `wire/kafka/`.
+//! Passes Kafka requests to `dispatch`: both producers' batches and the calls made by the exchanges in `connections/src/kafka/`.
 
 use corelog_api::{Caller, Request};
+use corelog_connections::{Flow, KafkaBatch, Unparsed};
+use corelog_step::Cx;
+use corelog_step::work::cost;
 
 use super::ShardState;
-use crate::Cx;
-use crate::step::work::cost;
-use crate::wire::{Flow, KafkaBatch, Unparsed};
 
 impl ShardState {
     /// Handles a Kafka client's bytes, and stops at the first request that has to wait or is incomplete. Returns the

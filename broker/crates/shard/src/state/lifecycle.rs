@@ -14,17 +14,17 @@
 use std::sync::Arc;
 
 use corelog_base::io::disk::DiskDone;
+use corelog_control_plane::Controller;
 use corelog_controller::view::View;
+use corelog_lanes::lane::{Lane, LaneState};
 use corelog_protocol::ids::{LaneId, ShardId};
+use corelog_step::effect::Effect;
+use corelog_step::lifecycle::{StopStage, leads_lanes};
+use corelog_step::message::ShardMessage;
+use corelog_step::{Cx, LaneIndex};
 
 use super::ShardState;
 use super::bucket::bucket_access;
-use crate::cluster::Controller;
-use crate::lanes::lane::{Lane, LaneState};
-use crate::step::effect::Effect;
-use crate::step::lifecycle::{StopStage, leads_lanes};
-use crate::step::message::ShardMessage;
-use crate::{Cx, LaneIndex};
 
 impl ShardState {
     pub(super) fn on_start(&mut self, cx: &mut Cx<'_>) {

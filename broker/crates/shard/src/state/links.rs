@@ -4,15 +4,15 @@ use std::net::SocketAddr;
 
 use corelog_api::transaction::CommitMessage;
 use corelog_base::io::connection::DialId;
+use corelog_connections::{LinkInput, PeerMessage, PeerShard};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::ErrorReply;
 use corelog_protocol::peer::{PeerClaim, PeerIdentity, PeerRelation};
 use corelog_remote_log::cut::CutMessage;
+use corelog_step::Cx;
 
 use super::ShardState;
-use crate::wire::{LinkInput, PeerMessage, PeerShard};
-use crate::{Cx, cluster};
 
 impl ShardState {
     /// Recomputes the links if the view has changed, and dials the links that are due. A standalone broker has no
@@ -29,7 +29,7 @@ impl ShardState {
 
     /// Closes links that are no longer needed, and adds new ones.
     fn refresh_links(&mut self, cx: &mut Cx<'_>) {
-        let has_left = cluster::has_left(cx, self.controller.as_ref());
+        let has_left = corelog_control_plane::has_left(cx, self.controller.as_ref());
         let wanted = self.links.wanted(cx, |id| has_left || self.is_gone(cx, id));
         for (broker, shard) in self.links.unwanted(&wanted) {
             if self.links.remove_link(cx, self.connections.sessions_mut(), (broker, shard)) {
@@ -43,7 +43,7 @@ impl ShardState {
     }
 
     fn is_gone(&self, cx: &Cx<'_>, broker: BrokerId) -> bool {
-        cluster::is_gone(cx, self.controller.as_ref(), broker)
+        corelog_control_plane::is_gone(cx, self.controller.as_ref(), broker)
             && self.links.unknown_successor(cx, broker).is_none()
     }
 

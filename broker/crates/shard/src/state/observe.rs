@@ -13,16 +13,17 @@ use corelog_health::activity::ShardTotals;
 use corelog_health::bucket::{BucketReport, FailedRead, LaneUse, short_cause};
 use corelog_health::observation::{ClusterFacts, Depth, Follower, Observation, Totals};
 use corelog_health::report::{Fault, Membership};
+use corelog_lanes::lane::{Lane, LaneState};
 use corelog_log::FreedEarly;
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId};
 use corelog_protocol::message::SlowRequests;
 use corelog_replica::Traffic;
+use corelog_step::Cx;
+use corelog_step::effect::Effects;
+use corelog_step::event::CoreSample;
 
 use super::ShardState;
-use crate::lanes::lane::{Lane, LaneState};
-use crate::step::effect::Effects;
-use crate::step::event::CoreSample;
-use crate::{Cx, Shard};
+use crate::Shard;
 
 /// The query for recent slow requests. Its window spans two observations, so each slow request is reported twice.
 /// Another broker then sees the request even if it misses one report.
@@ -150,7 +151,7 @@ impl ShardState {
             bucket_url: cx.config.bucket.url.clone(),
             now: cx.now,
             me: cx.config.broker,
-            own_record: crate::cluster::own_record(cx.config),
+            own_record: corelog_control_plane::own_record(cx.config),
             view: Arc::clone(cx.view),
             membership: match () {
                 () if cx.view.is_self_removed() => Membership::Removed,

@@ -12,18 +12,18 @@ use corelog_base::io::disk::{DirectoryId, DiskDone};
 use corelog_base::io::random::Random;
 use corelog_base::limits::{CLUSTER_VERSION, REPLICA_TICK_MS};
 use corelog_controller::{LaneRecord, Placement};
+use corelog_lanes::Lanes;
+use corelog_lanes::lane::{Lane, LaneState};
+use corelog_lanes::leftovers::{Disposal, LaneFolder, Leftovers};
 use corelog_log::Log;
 use corelog_protocol::ids::{LaneId, ShardId};
 use corelog_replica::{DiskUsage, ErasureProgress, LaneReport, ReplicaUsage};
+use corelog_step::log_config::{LaneCounts, log_config, reserve_bytes};
+use corelog_step::{Cx, LaneIndex};
 
 use super::ShardState;
 use super::bucket::bucket_access;
 use crate::admin::space::deleted_usage;
-use crate::lanes::Lanes;
-use crate::lanes::lane::{Lane, LaneState};
-use crate::lanes::leftovers::{Disposal, LaneFolder, Leftovers};
-use crate::step::log_config::{LaneCounts, log_config, reserve_bytes};
-use crate::{Cx, LaneIndex};
 
 /// Ticks between reports about a replica that is being copied or erased (one second).
 const REPORT_TICKS: u64 = 1_000 / REPLICA_TICK_MS;

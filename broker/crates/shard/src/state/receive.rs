@@ -5,14 +5,14 @@ use corelog_api::{Caller, Callers, Request};
 use corelog_base::account::Account;
 use corelog_base::io::connection::Conn;
 use corelog_base::io::memory::Piece;
+use corelog_connections::{Closed, Flow, Input, NextFrame, ReaderId, Throttled, Unparsed, Wait};
 use corelog_coordinator::group::ConnectionId;
+use corelog_lanes::waiting::{Awaited, Source};
+use corelog_step::offload::TaskOwner;
+use corelog_step::work::cost;
+use corelog_step::{Cx, LaneIndex};
 
 use super::ShardState;
-use crate::lanes::waiting::{Awaited, Source};
-use crate::step::offload::TaskOwner;
-use crate::step::work::cost;
-use crate::wire::{Closed, Flow, Input, NextFrame, ReaderId, Throttled, Unparsed, Wait};
-use crate::{Cx, LaneIndex};
 
 impl ShardState {
     pub(super) fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {

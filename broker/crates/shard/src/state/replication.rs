@@ -6,21 +6,21 @@ use corelog_api::Refusal;
 use corelog_base::io::disk::DiskDone;
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
+use corelog_lanes::LaneCursor;
+use corelog_lanes::lane::ReadOwner;
+use corelog_lanes::replication::{
+    AppendOutcome, EpochStart, LeaderState, ReceivedEntries, Reopen, StoredVote, VoteEvent,
+    send_heartbeats, view_of,
+};
 use corelog_log::{LaneRead, Log, Read, ReadId};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, ShardId};
 use corelog_replica::{Action, LaneMessage, LaneReport, Replica};
+use corelog_step::pause::QuietWriteGroup;
+use corelog_step::{Cx, LaneIndex};
 
 use super::ShardState;
-use crate::lanes::LaneCursor;
-use crate::lanes::lane::ReadOwner;
-use crate::lanes::replication::{
-    AppendOutcome, EpochStart, LeaderState, ReceivedEntries, Reopen, StoredVote, VoteEvent,
-    send_heartbeats, view_of,
-};
-use crate::step::pause::QuietWriteGroup;
-use crate::{Cx, LaneIndex};
 
 /// The batch's outcome is unknown: the next leader may or may not have the batch.
 const LEADER_CHANGED: Refusal = Refusal::new(

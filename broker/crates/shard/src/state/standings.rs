@@ -1,14 +1,14 @@
 //! Runs on shard 0. Exchanges standings and delays with the other brokers, and passes the result to all shards and their
 //! logs.
 
+use corelog_control_plane::degraded::{Signal, are_signals_exchanged};
+use corelog_control_plane::standings::Standing;
 use corelog_protocol::ids::{BrokerId, ShardId};
+use corelog_step::Cx;
+use corelog_step::fitness::Fitness;
+use corelog_step::message::ShardMessage;
 
 use super::ShardState;
-use crate::Cx;
-use crate::cluster::degraded::{Signal, are_signals_exchanged};
-use crate::cluster::standings::Standing;
-use crate::step::fitness::Fitness;
-use crate::step::message::ShardMessage;
 
 impl ShardState {
     /// Handles a peer's signal, standing or health report.

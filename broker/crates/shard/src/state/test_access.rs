@@ -6,15 +6,15 @@ use corelog_base::io::connection::Conn;
 use corelog_base::io::disk::{DirectoryId, OpId};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::{Monotonic, Now};
+use corelog_connections::loans;
 use corelog_controller::admission::AdmissionWait;
+use corelog_lanes::journals::REPLAY_OWNER;
+use corelog_lanes::lane::Lane;
 use corelog_log::{OpIds, ReplayError};
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId};
+use corelog_step::effect::Effects;
 
 use crate::Shard;
-use crate::lanes::journals::REPLAY_OWNER;
-use crate::lanes::lane::Lane;
-use crate::step::effect::Effects;
-use crate::wire::loans;
 
 /// A change that a test makes directly to a shard's state.
 #[derive(Clone, Copy, Debug)]

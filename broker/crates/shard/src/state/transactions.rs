@@ -6,14 +6,14 @@
 use corelog_api::refusal::NOT_LEADER;
 use corelog_api::transaction::{Addressee, CommitMessage, TransactionRequest};
 use corelog_api::{Caller, Refusal, Subject};
+use corelog_hosts::transactions::CoordinatorsHandler;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{group_home, producer_home, transaction_home};
+use corelog_step::Cx;
+use corelog_step::message::ShardMessage;
 
 use super::ShardState;
-use crate::Cx;
 use crate::data::transactions::{ParticipantHandler, check_one_lane};
-use crate::hosted::transactions::CoordinatorsHandler;
-use crate::step::message::ShardMessage;
 
 /// Maximum number of rounds of shard-local messages in one step. A few are enough, because a message causes at most one
 /// reply before the protocol has to wait for a commit.

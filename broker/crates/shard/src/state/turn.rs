@@ -5,11 +5,11 @@
 //! waiters, even if more write groups are due by then.
 
 use corelog_base::io::time::Monotonic;
+use corelog_step::Cx;
+use corelog_step::turns::Demand;
 
 use super::ShardState;
 use super::waiters::each_waiter;
-use crate::Cx;
-use crate::step::turns::Demand;
 
 #[derive(Debug, Default)]
 pub(super) struct TurnOrder {

@@ -5,12 +5,12 @@
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::LANE_WAKE_MS_MIN;
+use corelog_control_plane::Controller;
+use corelog_lanes::lane::Lane;
+use corelog_step::Cx;
+use corelog_step::turns::Demand;
 
 use super::ShardState;
-use crate::Cx;
-use crate::cluster::Controller;
-use crate::lanes::lane::Lane;
-use crate::step::turns::Demand;
 
 pub(super) struct Waiter {
     /// Returns whether the waiter has work, and how urgent that work is. This function and `deadline` run in each step,

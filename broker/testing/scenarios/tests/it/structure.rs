@@ -7,12 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::purity::{code_of, sources};
 
 /// The folders of the shard, lowest first. Each may import only from those before it.
-const SHARD_FOLDERS: [&str; 11] = [
-    "step", "wire", "lanes", "observe", "route", "hosted", "data", "moves", "cluster", "admin",
-    "state",
-];
-/// The names that a folder may import from the crate root. All except `Shard` belong to `step`.
-const SHARD_ROOT_NAMES: [&str; 4] = ["Cx", "LaneIndex", "ShardConfig", "Shard"];
+const SHARD_FOLDERS: [&str; 5] = ["observe", "data", "moves", "admin", "state"];
 
 /// The log's folders, lowest first, in the order of the table in its `lib.rs`.
 const LOG_FOLDERS: [&str; 16] = [
@@ -153,7 +148,7 @@ fn folders_of_the_shard_import_only_from_lower_folders() {
         for name in root_names(&code(&text), depth) {
             let is_allowed = match name.as_str() {
                 "Shard" => SHARD_FOLDERS[rank] == "state",
-                name => SHARD_ROOT_NAMES.contains(&name) || SHARD_FOLDERS[..=rank].contains(&name),
+                name => SHARD_FOLDERS[..=rank].contains(&name),
             };
             if !is_allowed {
                 found.push(format!("{} imports {name}", relative.display()));
@@ -209,13 +204,26 @@ fn scan_finds_imports_in_every_spelling() {
 }
 
 #[test]
-fn only_wire_and_cluster_name_a_kind_of_frame() {
+fn only_connections_and_the_control_plane_name_a_kind_of_frame() {
     let crates = repository().join("broker/crates");
-    let allowed = ["shard/src/wire", "shard/src/cluster"].map(|folder| crates.join(folder));
+    let allowed = ["connections/src", "control-plane/src"].map(|folder| crates.join(folder));
     let mut naming = Vec::new();
-    for name in
-        ["api", "base", "controller", "coordinator", "health", "kafka", "log", "replica", "shard"]
-    {
+    for name in [
+        "api",
+        "base",
+        "connections",
+        "control-plane",
+        "controller",
+        "coordinator",
+        "health",
+        "hosts",
+        "kafka",
+        "lanes",
+        "log",
+        "replica",
+        "shard",
+        "step",
+    ] {
         let files = files_below(&crates.join(name).join("src")).into_iter();
         naming.extend(
             files.filter(|(_, text)| code(text).contains("FrameKind")).map(|(path, _)| path),

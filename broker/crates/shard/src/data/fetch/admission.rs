@@ -6,13 +6,13 @@ use corelog_api::{Caller, FetchDialect, Refusal, SubFetchKind};
 use corelog_base::account::Use;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MS_MAX};
+use corelog_lanes::lane::ReadRole;
 use corelog_log::PartitionBounds;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::Fetch;
+use corelog_step::Cx;
 
 use super::{FetchJob, FetchWait, Fetches, READ_BYTES_MIN, cold};
-use crate::Cx;
-use crate::lanes::lane::ReadRole;
 
 /// Heap bytes of a fetch, excluding its records.
 fn held_bytes(fetch: &Fetch) -> usize {

@@ -7,15 +7,15 @@
 
 use corelog_api::{FetchDialect, SubFetchKind};
 use corelog_base::io::jobs::JobId;
+use corelog_connections::Connections;
+use corelog_lanes::Lanes;
+use corelog_lanes::lane::{Lane, ReadOwner};
 use corelog_log::{ColdFetch, ColdPartition, ColdSource, LoadId, Read, Requester};
 use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_step::work::cost;
+use corelog_step::{Cx, LaneIndex};
 
 use super::{FetchHandler, FetchJob, PassEnd, READ_BYTES_MIN};
-use crate::lanes::Lanes;
-use crate::lanes::lane::{Lane, ReadOwner};
-use crate::step::work::cost;
-use crate::wire::Connections;
-use crate::{Cx, LaneIndex};
 
 /// After this many attempts, a fetch issues its own disk read. A fetch reaches this limit only when memory is very
 /// short.

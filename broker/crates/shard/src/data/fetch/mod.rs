@@ -30,22 +30,22 @@ use corelog_base::io::jobs::{JobId, Jobs};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::FETCHES_MAX;
+use corelog_connections::Connections;
+use corelog_connections::route::{CallerIndex, unknown_partition};
+use corelog_lanes::Lanes;
+use corelog_lanes::lane::{Lane, ReadOwner, ReadRole};
+use corelog_lanes::partitions::{Partitions, Waiter};
 use corelog_log::{PartitionBounds, Read, ReadId};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{Fetch, FetchPartition, FetchedPartition};
+use corelog_step::lifecycle::Lifecycle;
+use corelog_step::loan::{Loan, Permits};
+use corelog_step::turns::{Demand, Turn, Turns};
+use corelog_step::work::cost;
+use corelog_step::{Cx, LaneIndex};
 
 use super::kafka_readers::KafkaReaders;
-use crate::lanes::Lanes;
-use crate::lanes::lane::{Lane, ReadOwner, ReadRole};
-use crate::lanes::partitions::{Partitions, Waiter};
-use crate::route::{CallerIndex, unknown_partition};
-use crate::step::lifecycle::Lifecycle;
-use crate::step::loan::{Loan, Permits};
-use crate::step::turns::{Demand, Turn, Turns};
-use crate::step::work::cost;
-use crate::wire::Connections;
-use crate::{Cx, LaneIndex};
 
 /// Minimum size of a disk read, in bytes.
 const READ_BYTES_MIN: usize = 256 << 10;

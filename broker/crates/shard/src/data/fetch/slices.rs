@@ -5,10 +5,10 @@
 
 use corelog_base::io::jobs::JobId;
 use corelog_base::limits::SLICE_WORK;
+use corelog_step::Cx;
+use corelog_step::work::cost;
 
 use super::FetchHandler;
-use crate::Cx;
-use crate::step::work::cost;
 
 /// A pass yields after it has visited this many partitions in one turn.
 pub(super) const SLICE_PARTITIONS: u64 = SLICE_WORK / cost::PARTITION;

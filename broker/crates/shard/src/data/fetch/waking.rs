@@ -4,12 +4,12 @@
 use corelog_api::Callers;
 use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::Monotonic;
+use corelog_lanes::partitions::{Partitions, Waiter};
 use corelog_log::LoadId;
 use corelog_protocol::ids::PartitionId;
+use corelog_step::LaneIndex;
 
 use super::{FetchWait, Fetches};
-use crate::LaneIndex;
-use crate::lanes::partitions::{Partitions, Waiter};
 
 impl Fetches {
     /// Ends a long poll.

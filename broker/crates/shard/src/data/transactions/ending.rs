@@ -2,20 +2,20 @@
 
 use corelog_api::transaction::CommitMessage;
 use corelog_api::{Caller, Refusal, Subject};
+use corelog_connections::route::unknown_partition;
+use corelog_lanes::own_batch::append_for_transaction;
 use corelog_log::{AppendError, LaneTransaction, TransactionEntry, TransactionNumber};
 use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{
     TransactionProducers, TransactionProducersReply, TransactionReply,
 };
+use corelog_step::{Cx, LaneIndex};
 
 use super::joining::queues_of;
 use super::{
     Answer, Halt, Journals, Participant, ParticipantHandler, append_entry, halt_unless_appended,
 };
-use crate::lanes::own_batch::append_for_transaction;
-use crate::route::unknown_partition;
-use crate::{Cx, LaneIndex};
 
 /// The outcome of a transaction, from its coordinator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -11,21 +11,21 @@ use corelog_api::{Dialect, Refusal, Subject};
 use corelog_base::account::Account;
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_base::producer::{ProducerEpoch, is_foreign, is_proved};
+use corelog_connections::{Connections, loans};
 use corelog_coordinator::transaction::join_refusal;
+use corelog_lanes::Lanes;
+use corelog_lanes::batch::NewBatch;
+use corelog_lanes::lane::Lane;
 use corelog_log::{TransactionEntry, TransactionNumber};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
+use corelog_step::loan::Loan;
+use corelog_step::{Cx, LaneIndex};
 
 use super::room::{JOIN_ITEMS, require_room};
 use super::write::WriteJob;
 use super::{Halt, Participant, ParticipantHandler, Participants, WAIT_MAX, append_entry};
 use crate::data::produce::NotAppended;
-use crate::lanes::Lanes;
-use crate::lanes::batch::NewBatch;
-use crate::lanes::lane::Lane;
-use crate::step::loan::Loan;
-use crate::wire::{Connections, loans};
-use crate::{Cx, LaneIndex};
 
 /// Backoff before asking the coordinator again.
 const ASK_PAUSE: Nanos = Nanos::from_millis(50);

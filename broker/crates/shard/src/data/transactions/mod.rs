@@ -27,10 +27,19 @@ use corelog_api::{Caller, Refusal, Reply};
 use corelog_base::account::Account;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::producer::{ProducerEpoch, is_foreign};
+use corelog_connections::Connections;
 use corelog_health::report::Fault;
+use corelog_hosts::groups::{Groups, GroupsHandler};
+use corelog_hosts::queues::{Queues, QueuesHandler};
+use corelog_lanes::Lanes;
+use corelog_lanes::inspection::Inspector;
+use corelog_lanes::lane::Lane;
+use corelog_lanes::own_batch::{append_for_transaction, append_refusal};
+use corelog_lanes::partitions::Partitions;
 use corelog_log::{AppendError, LaneTransaction, Log, TransactionEntry, TransactionNumber};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId, ProducerId};
+use corelog_step::{Cx, LaneIndex};
 use ending::Decision;
 use joining::{Joined, WriteQueue, Writer};
 pub(super) use room::require_room;
@@ -38,16 +47,7 @@ pub(crate) use write::check_one_lane;
 
 use super::fetch::Fetches;
 use super::produce::ProduceHandler;
-use crate::hosted::groups::{Groups, GroupsHandler};
-use crate::hosted::queues::{Queues, QueuesHandler};
-use crate::lanes::Lanes;
-use crate::lanes::inspection::Inspector;
-use crate::lanes::lane::Lane;
-use crate::lanes::own_batch::{append_for_transaction, append_refusal};
-use crate::lanes::partitions::Partitions;
 use crate::observe::recorder::Recorder;
-use crate::wire::Connections;
-use crate::{Cx, LaneIndex};
 
 /// Interval at which requests to coordinators are retried and waiting writes are timed out.
 const TICK: Nanos = Nanos::from_millis(50);

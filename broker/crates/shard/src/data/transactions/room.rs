@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 use corelog_api::Refusal;
 use corelog_base::account::Account;
 use corelog_health::report::{CrowdingCause, Fault};
+use corelog_lanes::lane::Lane;
 use corelog_log::Log;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::PartitionId;
-
-use crate::Cx;
-use crate::lanes::lane::Lane;
+use corelog_step::Cx;
 
 /// Number of table items that a new transaction needs: one for the transaction itself, and one for its first partition.
 pub(super) const JOIN_ITEMS: usize = 2;

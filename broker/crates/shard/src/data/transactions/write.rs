@@ -10,6 +10,11 @@
 use corelog_api::refusal::{INTERNAL_TOPIC, MOVING, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
 use corelog_api::transaction::{Admission, Write};
 use corelog_api::{Caller, Dialect, Refusal, Subject};
+use corelog_connections::loans;
+use corelog_connections::route::unknown_partition;
+use corelog_lanes::batch::{CheckedBatch, NewBatch};
+use corelog_lanes::inspection::{Inspected, RENAMED};
+use corelog_lanes::seal::sealed_route;
 use corelog_log::{AtomicRetry, TransactionEntry, TransactionNumber};
 use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
@@ -18,6 +23,7 @@ use corelog_protocol::message::{
 };
 use corelog_protocol::produce::{Intent, Produce};
 use corelog_protocol::{Durability, ErrorCode};
+use corelog_step::{Cx, LaneIndex};
 
 use super::joining::{JoinRequest, WaitingWrite, Work};
 use super::room::{JOIN_ITEMS, require_room};
@@ -27,12 +33,6 @@ use super::{
 };
 use crate::data::produce::batch_refusal;
 use crate::data::sequences::require_producer_room;
-use crate::lanes::batch::{CheckedBatch, NewBatch};
-use crate::lanes::inspection::{Inspected, RENAMED};
-use crate::lanes::seal::sealed_route;
-use crate::route::unknown_partition;
-use crate::wire::loans;
-use crate::{Cx, LaneIndex};
 
 const NOT_ONE_LANE: Refusal = Refusal::new(
     ErrorCode::NotOneLane,

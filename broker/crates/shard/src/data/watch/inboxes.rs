@@ -9,10 +9,10 @@ use corelog_base::io::connection::Conn;
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_protocol::message::FETCH_PARTITIONS_MAX;
+use corelog_step::Cx;
+use corelog_step::loan::Loan;
 
 use super::NO_ROOM;
-use crate::Cx;
-use crate::step::loan::Loan;
 
 /// Heap bytes of an empty inbox, and of each change in it.
 const INBOX_BYTES: usize = 512;

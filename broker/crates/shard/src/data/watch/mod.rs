@@ -20,19 +20,19 @@ use corelog_base::account::Use;
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::FETCH_WAIT_MS_MAX;
+use corelog_connections::route::reading_shard;
+use corelog_connections::{Connections, rights};
+use corelog_lanes::Lanes;
+use corelog_lanes::partitions::Partitions;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_protocol::message::{Watch, WatchedPartition};
+use corelog_step::Cx;
+use corelog_step::loan::Loan;
+use corelog_step::message::{ShardMessage, WatchMessage};
 
 use self::inboxes::Inboxes;
 use self::table::{ReadState, Table, Watcher};
-use crate::Cx;
-use crate::lanes::Lanes;
-use crate::lanes::partitions::Partitions;
-use crate::route::reading_shard;
-use crate::step::loan::Loan;
-use crate::step::message::{ShardMessage, WatchMessage};
-use crate::wire::{Connections, rights};
 
 /// Per-step limits on the number of checks and the number of replies. The remaining work continues in the next turn.
 const CHECKS_PER_STEP: usize = 1_024;

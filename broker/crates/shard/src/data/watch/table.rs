@@ -10,12 +10,11 @@ use std::ops::Bound;
 use corelog_base::account::Use;
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_lanes::lane::ReadRole;
 use corelog_protocol::ids::{Offset, PartitionId, ShardId};
 use corelog_protocol::message::{Watch, WatchedPartition};
-
-use crate::lanes::lane::ReadRole;
-use crate::step::loan::Loan;
-use crate::{Cx, LaneIndex};
+use corelog_step::loan::Loan;
+use corelog_step::{Cx, LaneIndex};
 
 /// Interval between sweeps. It equals the typical wait of a long poll, so a sweep notices a change no later than a long
 /// poll would have.

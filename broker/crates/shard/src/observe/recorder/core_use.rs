@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::message::Disturbance;
+use corelog_step::event::CoreSample;
 
 use super::slow_log::SlowEntry;
-use crate::step::event::CoreSample;
 
 /// Maximum number of periods kept. At ten samples per second, this covers requests of up to 12 s.
 const PERIODS_MAX: usize = 128;

@@ -18,20 +18,19 @@ mod spans;
 use core_use::CoreUse;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::RETRY_AFTER_MS;
+use corelog_lanes::Lanes;
+use corelog_lanes::lane::Lane;
+use corelog_lanes::leaderless::RETRY_WITHIN;
+use corelog_lanes::pending::PendingAck;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{Disturbance, SlowOutcome, SlowRequests, SlowRequestsReply};
 use corelog_protocol::produce::StageTimes;
+use corelog_step::Cx;
+use corelog_step::event::CoreSample;
 use histograms::StageHistograms;
 use peak::{Load, Peak};
 use slow_log::{SlowEntry, SlowLog};
 use spans::Spans;
-
-use crate::Cx;
-use crate::lanes::Lanes;
-use crate::lanes::lane::Lane;
-use crate::lanes::leaderless::RETRY_WITHIN;
-use crate::lanes::pending::PendingAck;
-use crate::step::event::CoreSample;
 
 /// After a CPU pause, the shard is assumed to read a waiting request within this time or within a tenth of the pause,
 /// whichever is longer.

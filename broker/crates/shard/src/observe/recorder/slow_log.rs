@@ -8,8 +8,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{Disturbance, SLOW_REQUESTS_MAX, SlowOutcome, SlowRequest};
 use corelog_protocol::produce::StageTimes;
-
-use crate::Cx;
+use corelog_step::Cx;
 
 const SLICE: Nanos = Nanos::from_millis(250);
 /// Maximum number of entries. This covers 15 minutes of load, and takes about 350 KB.

@@ -1,0 +1,20 @@
+//! The result of comparing this broker with its peers. `control-plane/src/standings.rs` computes it on shard 0.
+
+use corelog_protocol::ids::BrokerId;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Fitness {
+    /// True if a majority of the brokers' clocks agree with this broker's clock or are ahead of it. Only then may this
+    /// broker expire anything by age.
+    pub is_clock_confirmed: bool,
+    /// True if a majority of the brokers' clocks are ahead of this broker's clock, or if half of them are behind it.
+    pub is_clock_wrong: bool,
+    /// Whether another broker's clock is over an hour behind, in which case the other broker stores timestamps that are
+    /// too old.
+    pub is_peer_far_behind: bool,
+    /// An upper bound on how far this broker's clock is ahead of the slowest one, in ms.
+    pub clock_lead_ms: u64,
+    /// The brokers that should not lead, because they are slow, have failed repeatedly, or have a faulty clock or bucket
+    /// access. They lead only if no other broker can.
+    pub unfit: Vec<BrokerId>,
+}
