@@ -6,9 +6,10 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use corelog_data_directory::StartError;
+use corelog_data_directory::identity::cluster_of;
 use corelog_driver::config::{Config, ConfigError, Listen};
 use corelog_driver::keys::ClusterKey;
-use corelog_driver::{StartError, cluster_of};
 use corelog_protocol::{command, text_file};
 
 use crate::init::{

@@ -4,11 +4,12 @@ use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use corelog_data_directory::StartError;
 use corelog_driver::audit::{AuditEvent, ChangeDescription};
 use corelog_driver::config::Config;
 use corelog_driver::empty_start::{self, EmptyStart};
 use corelog_driver::monitor::Monitor;
-use corelog_driver::{Driver, HousekeepingPin, Shutdown, StartError};
+use corelog_driver::{Driver, HousekeepingPin, Shutdown};
 
 use crate::admin_port::AdminPort;
 use crate::audit::AuditWriter;

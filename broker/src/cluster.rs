@@ -6,10 +6,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use corelog::Profile;
+use corelog_data_directory::access::LOCAL_CLUSTER_FILE;
+use corelog_data_directory::identity::FILE as IDENTITY_FILE;
+use corelog_data_directory::{StartError, random_u128};
 use corelog_driver::config::{Config, ConfigError, KafkaSettings, Listen, Listener};
-use corelog_driver::{
-    IDENTITY_FILE, LOCAL_CLUSTER_FILE, ReservedPorts, Shutdown, StartError, random_u128,
-};
+use corelog_driver::{ReservedPorts, Shutdown};
 use corelog_protocol::ids::ClusterId;
 
 use crate::Broker;

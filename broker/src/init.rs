@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use corelog::{ExposeSecret, Login, Profile, SecretString, Tls};
+use corelog_data_directory::{StartError, random_u128};
 use corelog_driver::config::{Config, ConfigError};
 use corelog_driver::keys::{ClusterKey, RotationStep, random_bytes, replace_file};
-use corelog_driver::{StartError, random_u128};
 use corelog_protocol::text_file;
 
 /// File name of the cluster key.

@@ -18,8 +18,10 @@ pub use admin_port::fuzz as fuzz_admin_port;
 pub use broker::Broker;
 pub use cluster::{LOCAL_BROKERS_MAX, LocalCluster};
 pub use corelog_base::IS_TEST_BUILD;
+pub use corelog_data_directory::inspect::{ExportedRecord, Inspection, export};
+pub use corelog_data_directory::recover::{NewBroker, Recovery, Survey, Survivors};
+pub use corelog_data_directory::{StartError, fatal, restore};
 pub use corelog_driver::{
-    ChosenIo, Counters, Delays, ExportedRecord, Inspection, IoBackend, NewBroker, Recovery,
-    ShardCounters, Shutdown, StartError, StopRequest, StopSignal, Survey, Survivors, config,
-    export, fatal, keys, restore,
+    ChosenIo, Counters, Delays, IoBackend, ShardCounters, Shutdown, StopRequest, StopSignal,
+    config, keys,
 };

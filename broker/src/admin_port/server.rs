@@ -6,11 +6,12 @@ use std::sync::{Arc, Weak};
 use std::{io, thread};
 
 use corelog_api::address::Network;
+use corelog_data_directory::StartError;
+use corelog_data_directory::fatal::FatalReason;
 use corelog_driver::config::{Config, Listen};
-use corelog_driver::fatal::FatalReason;
 use corelog_driver::keys::{Keyring, Port};
 use corelog_driver::monitor::Monitor;
-use corelog_driver::{PeriodicThread, SHORTAGE_PAUSE, StartError};
+use corelog_driver::{PeriodicThread, SHORTAGE_PAUSE};
 use socket2::SockRef;
 
 use super::clients::Clients;

@@ -18,7 +18,8 @@ use corelog::queue::QueueConfig;
 use corelog::{Client, Login, Offset, Position, Record, TopicSettings};
 use corelog_broker::LocalCluster;
 use corelog_broker::config::PoolSettings;
-use corelog_driver::{StartError, Survivors};
+use corelog_data_directory::StartError;
+use corelog_data_directory::recover::Survivors;
 
 use crate::support::{PATIENCE, eventually, real_directory, small_config};
 

@@ -2,9 +2,7 @@
 //! thread.
 
 use std::fs::File;
-use std::io::{
-    Read, {self},
-};
+use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
@@ -20,6 +18,11 @@ use corelog_base::limits::JOURNAL_BYTES_MAX;
 use corelog_controller::BrokerOptions;
 use corelog_controller::admission::FOUNDING_DELAY;
 use corelog_controller::balance::BalanceConfig;
+use corelog_data_directory::directories::Directories;
+use corelog_data_directory::identity::{
+    Identity, {self},
+};
+use corelog_data_directory::{StartError, random_u128, recover};
 use corelog_keys::Keyring;
 use corelog_protocol::backoff::Backoff;
 use corelog_protocol::ids::{ClusterId, ShardId};
@@ -30,13 +33,9 @@ use socket2::Socket;
 
 use crate::config::{Config, ConfigError};
 use crate::disk::devices::Devices;
-use crate::disk::directories::Directories;
-use crate::disk::identity::{
-    Identity, {self},
-};
 use crate::disk::reclaim::Reclaimer;
 use crate::disk::throttling::ThrottleWatch;
-use crate::disk::{file_watch, recover, space};
+use crate::disk::{file_watch, space};
 use crate::executor::bucket::{self, BucketHandle};
 use crate::executor::command::{Command, ShardHandle, ShardReport};
 use crate::executor::counters::{Counters, ShardCounters};
@@ -58,7 +57,6 @@ use crate::process::housekeeping::{self, HousekeepingPin};
 use crate::process::monitor::Monitor;
 use crate::process::periodic_thread::PeriodicThread;
 use crate::process::start::{Prepared, Resources};
-use crate::process::start_error::StartError;
 use crate::process::{log_queue, security, watchdog};
 
 /// How often the data directories' age counter is incremented. If a disk is restored from a copy that is more recent
@@ -649,12 +647,4 @@ impl Drop for Driver {
     fn drop(&mut self) {
         self.end();
     }
-}
-
-/// 16 random bytes from the operating system.
-pub fn random_u128() -> u128 {
-    let mut bytes = [0; 16];
-    let read = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes));
-    read.expect("every Linux has /dev/urandom");
-    u128::from_le_bytes(bytes)
 }

@@ -4,7 +4,7 @@
 //! Start reading at [`Driver`].
 //!
 //! - `executor` is the thread of one shard, with the loop around `step`.
-//! - `net` handles sockets and TLS, and `disk` handles files and directories.
+//! - `net` handles sockets and TLS, and `disk` executes the shards' disk requests.
 //! - `process` handles startup, signals, and the threads for health, audit, keys and logging.
 //! - `config` reads the settings.
 //!
@@ -20,13 +20,10 @@ mod process;
 #[cfg(test)]
 mod tests;
 
-pub use broker::{Driver, Shutdown, random_u128};
+pub use broker::{Driver, Shutdown};
 pub use corelog_keys as keys;
 pub use corelog_runtime::{IoBackend, SHORTAGE_PAUSE};
 pub use disk::delays::Delays;
-pub use disk::identity::{FILE as IDENTITY_FILE, cluster_of};
-pub use disk::inspect::{ExportedRecord, Inspection, export};
-pub use disk::recover::{NewBroker, Recovery, Survey, Survivors};
 pub use executor::counters::{Counters, ShardCounters};
 pub use executor::io_backend::ChosenIo;
 pub use net::gate::Pace;
@@ -38,17 +35,5 @@ pub use process::housekeeping::HousekeepingPin;
 pub use process::periodic_thread::PeriodicThread;
 pub use process::security::open_keyring;
 pub use process::signal::{StopRequest, StopSignal};
-pub use process::start::{LOCAL_CLUSTER_FILE, Prepared, check_sizing, prepare};
-pub use process::start_error::StartError;
-pub use process::{audit, empty_start, fatal, log_queue, monitor};
-
-/// Creates a new broker's data directories from a bucket.
-pub mod restore {
-    pub use corelog_remote_log::point::{ListedPoint, PointId};
-    pub use corelog_restore::{
-        DEFECTS_MAX, FoundTopic, Loss, Mended, Mode, OffsetJumps, PointChoice, Progress, Restored,
-        describe_defects,
-    };
-
-    pub use crate::disk::restore::{REPORT_FILE, Restore, list_points};
-}
+pub use process::start::{Prepared, check_sizing, prepare};
+pub use process::{audit, empty_start, log_queue, monitor};

@@ -143,7 +143,7 @@ fn main() {
         let lines =
             tracing_subscriber::fmt::layer().without_time().with_level(false).with_target(false);
         let progress =
-            Targets::new().with_target("corelog_driver::disk::bucket_runner", LevelFilter::INFO);
+            Targets::new().with_target("corelog_data_directory::bucket_runner", LevelFilter::INFO);
         tracing_subscriber::registry()
             .with(progress)
             .with(lines.with_writer(std::io::stderr))

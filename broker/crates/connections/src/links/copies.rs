@@ -8,7 +8,7 @@
 //! copy. The copy gives up, because otherwise it would be admitted the next time the original restarts. A process also
 //! gives up if it starts on an empty disk and uses the id of a running broker.
 //!
-//! These checks do not depend on the one at startup (`driver/src/disk/directories.rs`), which `--moved` skips because
+//! These checks do not depend on the one at startup (`data-directory/src/directories.rs`), which `--moved` skips because
 //! no program can tell a copy from a move.
 
 use corelog_api::Refusal;

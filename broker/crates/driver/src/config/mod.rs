@@ -33,6 +33,7 @@ use corelog_base::limits::{
 };
 pub use corelog_controller::nodes::NodeLayout;
 pub use corelog_coordinator::group::GroupSettings;
+pub use corelog_data_directory::ConfigError;
 pub use corelog_log::{BucketConfig, FlushMethod, LogSettings};
 pub(crate) use kafka::Advertised;
 pub use kafka::KafkaSettings;
@@ -244,11 +245,6 @@ impl Default for RuntimeSettings {
         }
     }
 }
-
-/// Why a configuration is invalid. The text is one sentence, and also says how to fix the problem.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct ConfigError(pub String);
 
 impl Config {
     /// Settings for tests and demos: a broker on loopback with one data directory and ports chosen by the kernel.

@@ -5,10 +5,10 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use corelog_base::io::disk::{DirectoryId, DiskPath};
+use corelog_data_directory::directories::Directories;
 use corelog_log::format::name;
 use corelog_tuning::BlockDevice;
 
-use super::directories::Directories;
 use super::iops::IopsBudget;
 use super::pacing::ByteBudget;
 use crate::config::FlushMethod;

@@ -14,10 +14,9 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use corelog_base::io::disk::{DirectoryId, FileId};
+use corelog_data_directory::directories::Directories;
+use corelog_data_directory::{StartError, identity};
 
-use super::directories::Directories;
-use super::identity;
-use crate::StartError;
 use crate::executor::command::{Command, ShardHandle};
 use crate::process::periodic_thread::PeriodicThread;
 
@@ -123,5 +122,13 @@ mod tests {
         assert_eq!(missing("/mnt/fast/corelog", "/dev/sdb /mnt/fast xfs rw 0 0"), None);
         assert_eq!(missing("/mnt/faster", ""), None);
         assert_eq!(missing("/srv/corelog", ""), None);
+    }
+
+    #[test]
+    fn unreadable_directory_is_named_and_no_thread_limit_is_blamed() {
+        let directories = Directories(vec![Some("/dev/null/data".into())]);
+        let started = start(&directories, Vec::new());
+        let error = started.map(drop).expect_err("no directory").to_string();
+        assert!(error.contains("/dev/null/data") && !error.contains("ulimit"), "{error}");
     }
 }

@@ -10,9 +10,9 @@ use std::task::{Context, Poll, Waker};
 use corelog_base::io::disk::{DirectoryId, DiskPath, DiskRequest, FileId, OpId};
 use corelog_base::io::time::Monotonic;
 use corelog_base::log_limit::OncePerSecond;
+use corelog_data_directory::directories::Directories;
 
 use super::devices::{Devices, is_in_journal_folder};
-use super::directories::Directories;
 use super::file_watch::NamedFile;
 use super::open_file::OpenFile;
 use super::pacing::Pacing;

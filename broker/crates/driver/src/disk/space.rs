@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use corelog_data_directory::directories::Directories;
 use corelog_shard::event::DirectoryMeasure;
 
-use super::directories::Directories;
 use crate::executor::command::{Command, ShardHandle};
 use crate::process::periodic_thread::PeriodicThread;
 

@@ -12,6 +12,7 @@ use std::rc::Rc;
 use corelog_base::io::disk::{DiskDone, DiskError, DiskPath, DiskRequest, FileId, ListedFile};
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::limits::BLOCK_BYTES;
+use corelog_data_directory::identity;
 use corelog_runtime::{
     DISK_CALLS_MAX, DirectFile, OpenMode, SHORTAGE_PAUSE, sleep, spawn, spawn_blocking,
     yield_if_due,
@@ -19,7 +20,6 @@ use corelog_runtime::{
 use rustix::io::Errno;
 
 use super::devices::is_in_journal_folder;
-use super::identity;
 use super::open_file::OpenFile;
 use super::pacing::PacedFile;
 use crate::executor::core::{Core, Life};

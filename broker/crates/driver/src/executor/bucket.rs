@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use corelog_data_directory::directories::Directories;
 use corelog_object_store::Worker;
 use corelog_remote_log::PendingRequest;
 use corelog_tuning::{allowed_cores, pin_thread};
 
 use super::command::{Command, ShardHandle};
-use crate::disk::directories::Directories;
 
 #[derive(Debug)]
 pub struct BucketHandle {

@@ -4,13 +4,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
+use corelog_data_directory::{StartError, identity};
 use corelog_runtime::IoBackend;
 use corelog_tuning::{Finding, Topic, check_io_uring};
 
 use super::shard_thread::IdleExecutor;
 use crate::config::{Config, IoChoice};
-use crate::disk::identity;
-use crate::process::start_error::StartError;
 
 /// The backend that `runtime.io` resolves to on this host.
 #[derive(Clone, Debug)]

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use corelog_data_directory::directories::Directories;
 use corelog_runtime::{Socket, sleep, spawn, yield_if_due};
 use corelog_shard::event::Event;
 
@@ -20,7 +21,6 @@ use super::helper::Helper;
 use super::machine::Machine;
 use super::mail::Mailbox;
 use crate::disk::devices::Devices;
-use crate::disk::directories::Directories;
 use crate::disk::reclaim::Reclaimer;
 use crate::disk::requests::Disks;
 use crate::disk::workers;

@@ -7,13 +7,13 @@ use std::os::fd::OwnedFd;
 use corelog_base::io::connection::ListenerName;
 use corelog_controller::listeners::Listeners;
 use corelog_controller::nodes::KafkaEndpoint;
+use corelog_data_directory::StartError;
+use corelog_data_directory::fatal::FatalReason;
 use socket2::{SockRef, Socket};
 
 use super::accept::Protocol;
 use super::{name_resolution, port};
 use crate::config::{Config, ConfigError, Listener};
-use crate::process::fatal::FatalReason;
-use crate::process::start_error::StartError;
 
 /// The bound ports of a broker's additional listeners. They are not listening yet.
 #[derive(Debug, Default)]

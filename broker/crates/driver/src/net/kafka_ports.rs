@@ -19,22 +19,20 @@ use std::path::{Path, PathBuf};
 
 use corelog_base::limits::PORT_DEFAULT;
 use corelog_controller::nodes::{KafkaEndpoint, NodeLayout};
+use corelog_data_directory::StartError;
+use corelog_data_directory::directories::CLAIM_FILE;
+use corelog_data_directory::fatal::FatalReason;
+use corelog_data_directory::identity::FILE_MODE;
 use socket2::Socket;
 
 use super::port;
 use crate::config::{Advertised, Config, ConfigError, Listen};
-use crate::disk::identity::FILE_MODE;
-use crate::process::fatal::FatalReason;
-use crate::process::start_error::StartError;
 
 /// The distance from the broker's own port to the automatic port. With the defaults, the result is Kafka's usual port.
 pub const AUTO_PORT_DISTANCE: u16 = 9092 - PORT_DEFAULT;
 
 /// How many times to try finding consecutive free ports when the kernel chooses the first.
 const RANGE_ATTEMPTS: usize = 32;
-
-/// The file that stores the automatic port as text. It exists once the broker has served on that port.
-pub(crate) const CLAIM_FILE: &str = "kafka.port";
 
 /// The bound ports of a broker. They do not listen yet.
 #[derive(Debug)]

@@ -6,9 +6,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
+use corelog_data_directory::StartError;
 use socket2::{Domain, Protocol, Socket, Type};
-
-use crate::StartError;
 
 /// How long binding is retried while the port is in use.
 const PORT_RETRY_TIME: Duration = Duration::from_secs(2);

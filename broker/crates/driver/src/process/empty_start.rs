@@ -13,16 +13,16 @@ use std::time::Duration;
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::Wall;
 use corelog_controller::State;
+use corelog_data_directory::restore::{self, Restore};
+use corelog_data_directory::{StartError, bucket_runner, identity};
 use corelog_object_store::Location;
 use corelog_protocol::ids::ClusterId;
 use corelog_remote_log::{Bucket, claim, point};
 use corelog_restore::{Mode, PointChoice, Progress};
 
 use super::start::check_mounted;
+use crate::Driver;
 use crate::config::{Config, ConfigError};
-use crate::disk::restore::{self, Restore};
-use crate::disk::{bucket_runner, identity};
-use crate::{Driver, StartError};
 
 /// How often a waiting broker checks whether all brokers are empty, and how often it checks the bucket.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,9 +1,9 @@
 //! Keeps the broker's other threads off the shards' cores.
 
+use corelog_data_directory::StartError;
+use corelog_data_directory::fatal::FatalReason;
 use corelog_tuning::{allowed_cores, parse_cores, pin_thread};
 
-use super::fatal::FatalReason;
-use super::start_error::StartError;
 use crate::config::Config;
 
 /// Pins the calling thread to the housekeeping cores until this guard is dropped. Threads started in the meantime stay

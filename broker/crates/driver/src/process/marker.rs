@@ -7,11 +7,11 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use corelog_data_directory::StartError;
 use corelog_protocol::ids::ClusterId;
 use rustix::fs::Access;
 
 use super::start::has_identity;
-use super::start_error::StartError;
 use crate::config::Config;
 
 impl Config {

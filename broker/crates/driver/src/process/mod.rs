@@ -1,10 +1,9 @@
-//! Process-wide concerns: startup, signals, exit codes, and the threads other than the shards.
+//! Process-wide concerns: startup, signals, and the threads other than the shards.
 //!
 //! Start reading at `start`, which runs before any executor.
 
 pub mod audit;
 pub mod empty_start;
-pub mod fatal;
 pub(crate) mod housekeeping;
 pub mod log_queue;
 pub(crate) mod marker;
@@ -13,5 +12,4 @@ pub(crate) mod periodic_thread;
 pub(crate) mod security;
 pub(crate) mod signal;
 pub(crate) mod start;
-pub(crate) mod start_error;
 pub(crate) mod watchdog;

@@ -6,12 +6,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use corelog_data_directory::StartError;
 use corelog_health::report::Fault;
 use corelog_keys::{AdminVerifiers, Keyring, KeyringSettings};
 use corelog_shard::{FirstAdmin, SecurityConfig};
 
 use super::periodic_thread::PeriodicThread;
-use super::start_error::StartError;
 use crate::config::{Advertised, Config, Listen};
 use crate::net::kafka_ports;
 

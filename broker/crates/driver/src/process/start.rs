@@ -3,7 +3,7 @@
 
 use std::ffi::CString;
 use std::fs::{
-    File, TryLockError, {self},
+    File, {self},
 };
 use std::io;
 use std::net::SocketAddr;
@@ -14,24 +14,25 @@ use std::sync::Arc;
 
 use corelog_base::limits::SHARD_MEMORY_BYTES_DEFAULT;
 use corelog_controller::State;
+use corelog_data_directory::access::{lock, make_directory};
+use corelog_data_directory::directories::{
+    Directories, Expected, {self},
+};
+use corelog_data_directory::fatal::FatalReason;
+use corelog_data_directory::identity::{
+    Identity, {self},
+};
+use corelog_data_directory::{StartError, inspect, random_u128, recover};
 use corelog_keys::Keyring;
 use corelog_protocol::ids::ClusterId;
 use corelog_runtime::IoBackend;
 use corelog_tuning::{Cgroup, Finding, HostFacts, Sizing, Topic, TransientPlace, Wanted};
 use socket2::Socket;
 
-use super::fatal::FatalReason;
-use super::start_error::StartError;
 use super::{marker, security};
-use crate::broker::{random_u128, should_pin};
+use crate::broker::should_pin;
 use crate::config::{Config, ConfigError};
-use crate::disk::directories::{
-    Directories, Expected, {self},
-};
-use crate::disk::identity::{
-    Identity, {self},
-};
-use crate::disk::{file_watch, inspect, recover};
+use crate::disk::file_watch;
 use crate::executor::io_backend::ChosenIo;
 use crate::net::further_ports::FurtherPorts;
 use crate::net::kafka_ports::KafkaPorts;
@@ -40,9 +41,6 @@ use crate::net::name_resolution::{
 };
 use crate::net::open_files::ConnectionLimits;
 use crate::net::port;
-
-/// The file that holds a local cluster's id. It is stored next to the brokers' folders.
-pub const LOCAL_CLUSTER_FILE: &str = "cluster.id";
 
 const _: () = assert!(corelog_tuning::SHARD_BYTES_BASE == SHARD_MEMORY_BYTES_DEFAULT as u64);
 
@@ -277,13 +275,6 @@ pub fn reason_of(topic: Topic) -> FatalReason {
     }
 }
 
-/// Creates a data directory if it does not exist, and returns its absolute path.
-pub fn make_directory(path: &Path) -> Result<PathBuf, StartError> {
-    identity::make_private_folder(path)
-        .and_then(|()| path.canonicalize())
-        .map_err(|error| StartError::directory(path, "make data directory", error))
-}
-
 /// Makes a data directory's folders inaccessible to other users. Earlier versions left them accessible, and a secured
 /// cluster's metadata holds password verifiers.
 fn make_private(directory: &Path) {
@@ -325,21 +316,6 @@ fn check_lasting(config: &Config, path: &Path) -> Result<(), StartError> {
             reason: FatalReason::Directory,
             sentence: format!("{}, or accept that with --volatile.", place.describe(path)),
         }),
-    }
-}
-
-/// Locks a data directory until the returned file is dropped. The kernel releases the lock when the process exits, even
-/// if the process is killed. Rejects a local cluster's folder, which would look like an empty broker.
-pub fn lock(path: &PathBuf) -> Result<File, StartError> {
-    if path.join(LOCAL_CLUSTER_FILE).exists() && !path.join(identity::FILE).exists() {
-        return Err(StartError::DirectoryOfLocalCluster { path: path.clone() });
-    }
-    let fail = |error| StartError::directory(path, "lock data directory", error);
-    let directory = File::open(path).map_err(fail)?;
-    match directory.try_lock() {
-        Ok(()) => Ok(directory),
-        Err(TryLockError::WouldBlock) => Err(StartError::DirectoryInUse { path: path.clone() }),
-        Err(TryLockError::Error(error)) => Err(fail(error)),
     }
 }
 

@@ -9,6 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_data_directory::fatal::FatalReason;
 use corelog_protocol::ids::ShardId;
 use corelog_protocol::preamble::Preamble;
 use corelog_runtime::{Executor, ExecutorConfig, IoBackend, Reactor, spawn};
@@ -17,7 +18,6 @@ use corelog_testhost::{has_io_uring, real_directory};
 use self::machine::TestMachine;
 use crate::Driver;
 use crate::config::{Config, IoChoice};
-use crate::process::fatal::FatalReason;
 
 /// Whether the host allows this backend. If not, reports the skip.
 fn is_available(backend: IoBackend) -> bool {
@@ -444,7 +444,7 @@ fn more_ready_connections_than_one_round_takes_are_all_served() {
     });
 }
 
-fn start_driver(config: Config) -> Result<Driver, crate::StartError> {
+fn start_driver(config: Config) -> Result<Driver, corelog_data_directory::StartError> {
     let prepared = crate::prepare(&config)?;
     Driver::start_with(
         &config,

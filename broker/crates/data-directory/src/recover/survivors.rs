@@ -9,14 +9,11 @@ use corelog_protocol::ids::{BrokerId, Position};
 
 use super::survey::{LaneCopy, PartitionCopy, Survey};
 use super::{SURVEY_FILE, is_pending};
-use crate::broker::random_u128;
-use crate::config::ConfigError;
-use crate::disk::directories;
-use crate::disk::identity::{
+use crate::identity::{
     DirectorySet, Identity, STANDALONE, {self},
 };
-use crate::disk::inspect::{Inspection, check_cluster_version};
-use crate::process::start_error::StartError;
+use crate::inspect::{Inspection, check_cluster_version};
+use crate::{ConfigError, StartError, directories, random_u128};
 
 /// Stopped brokers on this host. This value holds the locks on their directories. `Display` lists their topics.
 #[derive(Debug)]

@@ -11,15 +11,13 @@ use corelog_protocol::ids::LaneId;
 
 use super::lane::{Lane, LaneFiles};
 use super::read_manifest;
-use crate::StartError;
-use crate::config::ConfigError;
-use crate::disk::directories::{self, Listed};
-use crate::disk::offline::Overlay;
-use crate::disk::recover;
+use crate::directories::{self, Listed};
+use crate::offline::Overlay;
+use crate::{ConfigError, StartError, recover};
 
 /// Checks the locked directories of one broker. Missing or unreadable metadata passes the check, because later steps
 /// report or repair that problem.
-pub(crate) fn check_cluster_version(paths: &[PathBuf], has_pools: bool) -> Result<(), StartError> {
+pub fn check_cluster_version(paths: &[PathBuf], has_pools: bool) -> Result<(), StartError> {
     let Some((path, state)) = find_metadata(paths)? else { return Ok(()) };
 
     let found = state.settings().version;
@@ -38,7 +36,7 @@ pub(crate) fn check_cluster_version(paths: &[PathBuf], has_pools: bool) -> Resul
 
 /// Refuses to abandon lost files while the bucket has a restore point, because the restore point may contain their
 /// records.
-pub(crate) fn check_no_restore_point(paths: &[PathBuf]) -> Result<(), StartError> {
+pub fn check_no_restore_point(paths: &[PathBuf]) -> Result<(), StartError> {
     let found = find_metadata(paths)?;
     let record = found.as_ref().and_then(|(_, state)| state.bucket());
     let Some(record) = record.filter(|record| record.has_own_point()) else { return Ok(()) };

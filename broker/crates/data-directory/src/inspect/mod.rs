@@ -22,13 +22,12 @@ use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Offset, PartitionId, Positi
 use corelog_replica::VoteRecord;
 pub use export::{ExportedRecord, export};
 use lane::{Condition, Lane, LaneFiles, Segment, Usage};
-pub(crate) use version::{check_cluster_version, check_no_restore_point};
+pub use version::{check_cluster_version, check_no_restore_point};
 
 use super::identity::{self, Identity};
 use super::offline::{OfflineDisk, Overlay};
 use super::recover;
-use crate::StartError;
-use crate::process::start;
+use crate::{StartError, access};
 
 /// Segments and topics of a broker's data directories. `Display` formats the report.
 #[derive(Debug, Default)]
@@ -70,7 +69,7 @@ impl Inspection {
     /// # Errors
     /// If a directory is in use, cannot be read, or is not a data directory. Damage is not an error.
     pub fn read(directories: &[PathBuf]) -> Result<Self, StartError> {
-        let locks = directories.iter().map(start::lock).collect::<Result<Vec<_>, _>>()?;
+        let locks = directories.iter().map(access::lock).collect::<Result<Vec<_>, _>>()?;
         let read = directories.iter().map(|directory| read_identity_and_journals(directory));
         let read = read.collect::<Result<Vec<_>, _>>()?;
         let (mut lanes, mut recovered) = (Vec::new(), None);
@@ -186,7 +185,7 @@ impl Inspection {
     }
 
     /// Returns as much of the metadata as could be read, including commands that may not have been committed.
-    pub(crate) fn metadata(&self) -> &State {
+    pub fn metadata(&self) -> &State {
         &self.metadata
     }
 

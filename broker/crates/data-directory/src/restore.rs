@@ -15,22 +15,21 @@ use corelog_base::io::time::Wall;
 use corelog_object_store::Location;
 use corelog_protocol::ids::{ClusterId, Incarnation, Offset, TopicId};
 use corelog_protocol::message::DISKS_MAX;
-use corelog_remote_log::Bucket;
-use corelog_remote_log::point::{self, ListedPoint};
-use corelog_restore::{
-    Mode, Output, PointChoice, Progress, Request, RestoreError, Restored, RestoredFile,
+pub use corelog_remote_log::point::{ListedPoint, PointId};
+use corelog_remote_log::{Bucket, point};
+pub use corelog_restore::{
+    DEFECTS_MAX, FoundTopic, Loss, Mended, Mode, OffsetJumps, PointChoice, Progress, Restored,
     describe_defects,
 };
+use corelog_restore::{Output, Request, RestoreError, RestoredFile};
 
 use super::bucket_runner::run;
 use super::directories::holds_data_lanes;
 use super::identity::{self, Identity, Origin, STANDALONE};
 use super::ownership;
 use super::recover::{METADATA_FILE, write_durably};
-use crate::broker::random_u128;
-use crate::config::ConfigError;
-use crate::process::start::{lock, make_directory};
-use crate::process::start_error::StartError;
+use crate::access::{lock, make_directory};
+use crate::{ConfigError, StartError, random_u128};
 
 pub const UNFINISHED_FILE: &str = "restore.unfinished";
 /// A report for the operator. It lists every partition's end and all losses. No broker reads this file.
@@ -101,7 +100,7 @@ impl Restore {
     }
 
     /// Lets [`Self::run`] replace the files of a stopped broker that has never been part of a cluster.
-    pub(crate) fn discard_empty_broker(&self) -> Result<(), StartError> {
+    pub fn discard_empty_broker(&self) -> Result<(), StartError> {
         let has_data =
             |directory: &&PathBuf| holds_data_lanes(directory) && !self.has_marked(directory);
         if let Some(directory) = self.directories.iter().find(has_data) {
@@ -111,12 +110,12 @@ impl Restore {
     }
 
     /// Whether an earlier attempt at a restore with this cluster id was interrupted.
-    pub(crate) fn is_interrupted(&self) -> bool {
+    pub fn is_interrupted(&self) -> bool {
         self.directories.iter().any(|directory| self.has_marked(directory))
     }
 
     /// Removes the files of an interrupted attempt.
-    pub(crate) fn abandon(&self) -> Result<(), StartError> {
+    pub fn abandon(&self) -> Result<(), StartError> {
         for directory in self.directories.iter().filter(|directory| self.has_marked(directory)) {
             let _lock = lock(directory)?;
             let cleared =
@@ -154,7 +153,7 @@ pub fn list_points(url: &str) -> Result<Vec<ListedPoint>, StartError> {
     Ok(points)
 }
 
-pub(crate) fn wall_now() -> Wall {
+pub fn wall_now() -> Wall {
     Wall(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64)
 }
 

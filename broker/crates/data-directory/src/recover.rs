@@ -48,8 +48,7 @@ use super::directories::{
 use super::identity::{
     Identity, STANDALONE, {self},
 };
-use crate::config::ConfigError;
-use crate::process::start_error::StartError;
+use crate::{ConfigError, StartError};
 
 const SURVEY_FILE: &str = "recovery.survey";
 const UNFINISHED_FILE: &str = "recovery.unfinished";

@@ -38,7 +38,7 @@ use corelog_protocol::ids::{ClusterId, Incarnation};
 use corelog_protocol::message::DISKS_MAX;
 
 use super::directories::Directories;
-use crate::process::start_error::StartError;
+use crate::StartError;
 
 /// The format of a data directory that has never had a redo journal. Release 0.5.0 can still use such a directory.
 const FORMAT_WITHOUT_JOURNAL: u32 = 6;
@@ -368,7 +368,7 @@ pub fn cluster_of(directory: &Path) -> Result<Option<String>, StartError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::process::fatal::FatalReason;
+    use crate::fatal::FatalReason;
 
     const SAMPLE: Identity = Identity {
         cluster: ClusterId(7),

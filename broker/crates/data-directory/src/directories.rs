@@ -25,9 +25,10 @@ use super::identity::{
     DirectorySet, Identity, MANIFESTS, Origin, STANDALONE, {self},
 };
 use super::recover;
-use crate::config::ConfigError;
-use crate::net::kafka_ports::CLAIM_FILE;
-use crate::process::start_error::StartError;
+use crate::{ConfigError, StartError};
+
+/// The file that stores the automatic Kafka port as text. It exists once the broker has served on that port.
+pub const CLAIM_FILE: &str = "kafka.port";
 
 /// The folder for the metadata log, relative to its data directory.
 pub const METADATA_FOLDER: &str = "lanes/0";
@@ -35,7 +36,7 @@ pub const METADATA_MANIFEST: &str = "manifests/0.manifest";
 
 /// The data directories, indexed by number. `None` marks a directory that the broker no longer has.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Directories(Vec<Option<PathBuf>>);
+pub struct Directories(pub Vec<Option<PathBuf>>);
 
 impl Directories {
     /// The number of directories that the broker has ever had.

@@ -12,8 +12,7 @@ use corelog_protocol::ids::Offset;
 
 use super::Inspection;
 use super::lane::{StoredEntry, ValidSegment};
-use crate::StartError;
-use crate::config::ConfigError;
+use crate::{ConfigError, StartError};
 
 /// A record and its original position.
 #[derive(Debug)]

@@ -1,8 +1,8 @@
 //! Tests startup on data directories that are new, known, foreign, copied or outdated.
 
 use super::*;
-use crate::disk::identity::{FILE, increase_age};
-use crate::process::fatal::FatalReason;
+use crate::fatal::FatalReason;
+use crate::identity::{FILE, increase_age};
 
 fn identity_of(
     paths: &[PathBuf],
@@ -271,12 +271,4 @@ fn directory_with_data_but_no_identity_is_refused() {
     fs::create_dir_all(paths[0].join("lanes/1")).expect("a lane");
     let error = start_as(&paths, 0).expect_err("refused");
     assert_eq!(error.reason(), FatalReason::ForeignDirectory);
-}
-
-#[test]
-fn unreadable_directory_is_named_and_no_thread_limit_is_blamed() {
-    let directories = numbered(&["/dev/null/data".into()]);
-    let started = crate::disk::file_watch::start(&directories, Vec::new());
-    let error = started.map(drop).expect_err("no directory").to_string();
-    assert!(error.contains("/dev/null/data") && !error.contains("ulimit"), "{error}");
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 use rustix::fs::{CWD, Dir, FileType, Gid, Mode, OFlags, Uid, fchown, fstat, openat};
 use rustix::io::Errno;
 
-use crate::process::start_error::StartError;
+use crate::StartError;
 
 /// The broker's user can replace any entry with a symbolic link at any time. So the walk never follows a link, and
 /// checks and changes each file through one descriptor.

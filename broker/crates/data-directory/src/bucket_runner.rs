@@ -18,7 +18,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 const PAGES_PER_REPORT: u64 = 100;
 
 /// Runs a bucket operation to completion.
-pub(crate) fn run<T>(bucket: &Bucket, work: impl Future<Output = T>) -> T {
+pub fn run<T>(bucket: &Bucket, work: impl Future<Output = T>) -> T {
     let worker = Worker::new(Vec::new(), || {});
     let mut runner = Runner::default();
     bucket.run(work, |requests| {

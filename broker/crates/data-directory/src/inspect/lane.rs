@@ -21,8 +21,8 @@ use corelog_protocol::batch::BatchHeader;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId, Position};
 
-use crate::disk::identity::Identity;
-use crate::disk::offline::{ChangedBlocks, Overlay};
+use crate::identity::Identity;
+use crate::offline::{ChangedBlocks, Overlay};
 
 /// Bytes per read.
 const PIECE_BYTES: u64 = 1 << 20;

@@ -17,8 +17,8 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::secret::Secret;
 use corelog_restore::{HeapMemory, LaneJumps, NewBatch};
 
-use crate::broker::random_u128;
-use crate::disk::offline::OfflineDisk;
+use crate::offline::OfflineDisk;
+use crate::random_u128;
 
 const READ_BYTES: u32 = 1 << 20;
 /// If the log waits this long with no request outstanding, it is considered stuck. The log's clock advances only during

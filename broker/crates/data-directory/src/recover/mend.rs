@@ -14,9 +14,8 @@ use corelog_restore::{Journals, Mended, OffsetJumps};
 use super::offline_log::{OfflineError, OfflineLog};
 use super::plan::Plan;
 use super::survivors::Survivors;
-use crate::disk::directories;
-use crate::disk::restore::wall_now;
-use crate::process::start_error::StartError;
+use crate::restore::wall_now;
+use crate::{StartError, directories};
 
 /// A lane that the new cluster keeps on this host.
 struct LocalLane {

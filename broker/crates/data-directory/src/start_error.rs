@@ -7,7 +7,11 @@ use std::path::{Path, PathBuf};
 use corelog_keys::KeyError;
 
 use super::fatal::FatalReason;
-use crate::config::ConfigError;
+
+/// Why a configuration is invalid. The text is one sentence, and also says how to fix the problem.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ConfigError(pub String);
 
 /// Why a broker did not start. When this is returned, no socket is listening and no executor is running.
 #[derive(Debug, thiserror::Error)]
@@ -155,7 +159,7 @@ impl StartError {
         Self::Runtime { sentence }
     }
 
-    pub(crate) fn directory(path: &Path, action: &'static str, error: io::Error) -> Self {
+    pub fn directory(path: &Path, action: &'static str, error: io::Error) -> Self {
         Self::Directory { path: path.to_owned(), action, error }
     }
 

@@ -11,7 +11,7 @@ use corelog_controller::State;
 use corelog_protocol::ids::{BrokerId, Incarnation, LaneId, PartitionId, Position};
 
 use super::write_durably;
-use crate::process::start_error::StartError;
+use crate::StartError;
 
 const FORMAT: u8 = 3;
 

@@ -15,7 +15,7 @@ use corelog_protocol::ids::{BrokerId, ClusterId, LaneId, PartitionId};
 use corelog_restore::NewestPoint;
 
 use super::survey::{LaneCopy, PartitionCopy, Survey};
-use crate::config::ConfigError;
+use crate::ConfigError;
 
 /// The most partitions that the report lists per lane.
 const NAMES_MAX: usize = 20;
