@@ -25,8 +25,8 @@ const COMMON: &str = "Options of all commands";
 #[command(name = "corelog", version)]
 #[command(after_long_help = format!("{EXAMPLES}\n\n{}", crate::failure::EXIT_CODES))]
 pub struct Arguments {
-    /// Comma-separated addresses of one or more brokers in the cluster. Default: the profile's addresses, or else
-    /// 127.0.0.1:7420.
+    /// Comma-separated addresses of one or more brokers in the cluster, which are tried in order. Default: the
+    /// profile's addresses, or else 127.0.0.1:7420.
     #[arg(long, global = true, help_heading = COMMON, value_name = "HOST:PORT,...", env = "CORELOG_BROKER")]
     pub broker: Option<String>,
     /// File with the addresses of a secured cluster and a user's credentials, from `corelogd init` or `corelog user add`.
@@ -56,11 +56,18 @@ pub enum Command {
     Produce(Produce),
     Consume(Consume),
     /// List, describe, reset and delete consumer groups, and show their lag.
+    ///
+    /// `list` shows a group's kind: incremental, share, or for Kafka's classic protocol its protocol type, as in
+    /// classic:connect. `describe` also shows subscribed topics that do not exist, and the offset at which members keep
+    /// failing. `lag` warns if the group is waiting for an open transaction.
     Group {
         #[command(subcommand)]
         command: crate::group::GroupCommand,
     },
     /// Send, receive and acknowledge the jobs of work queues, and manage queues and their dead letters.
+    ///
+    /// Dead letters go to the topic TOPIC.dead by default, which the broker creates when it is first needed. Read them with
+    /// `consume`.
     Queue {
         #[command(subcommand)]
         command: crate::queue::QueueCommand,
@@ -80,11 +87,18 @@ pub enum Command {
         action: CleanerAction,
     },
     /// Show brokers and lanes. Change replicas and leaders without losing acknowledged records.
+    ///
+    /// A command that moves leaders or replicas returns when the change is complete, or has made no progress for
+    /// --patience. Meanwhile, it shows the remaining bytes and time on stderr. A change that would leave a lane without a
+    /// possible leader is rejected, and the error names the lane.
     Cluster {
         #[command(subcommand)]
         command: ClusterCommand,
     },
     /// Manage tiered storage, which keeps old records and restore points in S3 or in a directory.
+    ///
+    /// `attach`, `checkpoint` and `verify` wait until the cluster has finished the work, and exit with 3 if --wait expires
+    /// first. `verify` exits with 1 if damage remains that it cannot repair.
     Bucket {
         #[command(subcommand)]
         command: crate::bucket::BucketCommand,
@@ -102,6 +116,9 @@ pub enum Command {
     /// Another rule may still allow the request, so check with `acl explain`.
     Revoke(crate::access::Change),
     /// List roles, and change their members.
+    ///
+    /// Three roles are built in: admin may do everything, monitor may describe everything, and operator may also run
+    /// cluster operations.
     Role {
         #[command(subcommand)]
         command: crate::access::RoleCommand,
@@ -226,6 +243,7 @@ pub enum ClusterCommand {
         #[arg(value_name = "BROKER")]
         number: u32,
         /// Instead, move all replicas from this disk to the broker's other disks. Replicas on a lost disk are rebuilt.
+        /// --patience applies to each move. If interrupted, run the command again to continue.
         #[arg(long, value_name = "NUMBER", conflicts_with = "no_wait")]
         disk: Option<u16>,
         #[command(flatten)]
@@ -400,30 +418,34 @@ pub struct Produce {
 
 /// Print the records of a topic.
 ///
-/// Stops at the current end, unless --follow is given. Records of one partition are printed in order.
+/// Stops at the current end, unless --follow is given. Records of one partition are printed in order. With
+/// --group, it stops when the group has reached that end.
 #[derive(Args, Debug)]
 pub struct Consume {
     /// Topic to read.
     pub topic: String,
     /// Read as a member of this consumer group: share the partitions, resume from the committed offsets, and commit
     /// what is printed. --from applies to partitions without a committed offset, and "end" then means the partition's
-    /// end at the time the group started.
+    /// end at the time the group started, so partitions that are added later are read from the beginning.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["partitions", "until"])]
     pub group: Option<String>,
-    /// Be a static member, which gets the same partitions back immediately when restarted under this name.
+    /// Be a static member, which gets the same partitions back immediately when restarted under this name within
+    /// the session timeout.
     #[arg(long, value_name = "NAME", requires = "group")]
     pub instance: Option<String>,
     /// Time after which a frozen or unreachable member loses its partitions. Default: the broker's, 45s.
     #[arg(long, value_name = "TIME", value_parser = span, requires = "group")]
     pub session_timeout: Option<Duration>,
-    /// Time after which a member whose connection has closed loses its partitions. Default: the broker's, 3s.
+    /// Time after which a member whose connection has closed loses its partitions. Default: the broker's, 3s, or the
+    /// session timeout for a static member.
     #[arg(long, value_name = "TIME", value_parser = span, requires = "group")]
     pub reconnect_grace: Option<Duration>,
     /// Read only this partition. Can be repeated.
     #[arg(long = "partition", value_name = "NUMBER")]
     pub partitions: Vec<u32>,
-    /// Start position: beginning, end, offset:42, time:2026-01-31T12:00:00Z or time:-10m (ten minutes ago). A time may
-    /// have any UTC offset, as in +05:30. A time without an offset is local time.
+    /// Start position: beginning, end, offset:42 (or just 42), time:2026-01-31T12:00:00Z or time:-10m (ten minutes ago).
+    /// A time selects the first record whose timestamp is at or after it. A time may have any UTC offset, as in +05:30. A
+    /// time without an offset is local time.
     #[arg(long, default_value = "beginning", value_name = "POSITION", allow_hyphen_values = true)]
     pub from: Place,
     /// Stop before this position: end (the current one), or any position as for --from.

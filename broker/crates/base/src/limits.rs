@@ -18,6 +18,7 @@ pub const RECEIVE_BYTES: usize = 64 << 10;
 pub const WRITE_GROUP_BYTES_TARGET: usize = 1 << 20;
 
 /// With n write groups in flight, the next one is submitted only once it has accumulated n times this many bytes.
+/// Otherwise large batches would be written one by one, each with its own fsync, which lowers their throughput.
 pub const GATHER_BYTES_DEFAULT: usize = 128 << 10;
 
 /// A write group lingers if neither a durable batch nor a tailing consumer is waiting for it. It is submitted once it

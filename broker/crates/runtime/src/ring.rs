@@ -1,5 +1,8 @@
 //! The io_uring of a [`Reactor`](crate::Reactor). It carries the reads, writes and fsyncs of all files, as well as one
 //! poll on the epoll instance. So a single system call submits all of these, and waits for any of them to complete.
+//!
+//! An fsync is not linked to its write. That would gain nothing, and the log could no longer tell a written entry from a
+//! durable one.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;

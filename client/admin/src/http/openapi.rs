@@ -1,4 +1,5 @@
 //! The OpenAPI document. schemars derives all schemas and descriptions from the types, and this file arranges them.
+//! A framework such as utoipa would add nothing, because `OPERATIONS` already lists the routes.
 
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, SchemaGenerator};

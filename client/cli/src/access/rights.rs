@@ -41,7 +41,7 @@ pub struct Rights {
     /// describe:cluster.
     #[arg(long, value_name = "OPERATION:KIND:NAME", value_parser = Right::parse)]
     allow: Vec<Right>,
-    /// A deny rule, as in read:topic:salaries. It overrides all allow rules.
+    /// A deny rule, as in read:topic:salaries. It overrides all allow rules, but does not restrict the admin role.
     #[arg(long, value_name = "OPERATION:KIND:NAME", value_parser = Right::parse)]
     deny: Vec<Right>,
     /// The rules apply only to clients with this IP address.

@@ -22,7 +22,8 @@ use crate::output::{Output, row, table};
 
 #[derive(Args, Debug)]
 pub struct Change {
-    /// A user's name, Role:NAME, CN=NAME or URI=NAME for a certificate, JWT=SUBJECT for a token, or * for all.
+    /// A user's name, Role:NAME, CN=NAME, URI=NAME or the whole subject for a certificate, JWT=SUBJECT for a token, or *
+    /// for all.
     #[arg(value_parser = super::principal)]
     principal: Principal,
     #[command(flatten)]

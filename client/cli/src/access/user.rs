@@ -28,6 +28,8 @@ const PASSWORD_RANDOM_BYTES: usize = 24;
 pub enum UserCommand {
     /// Add a user with a random password, and print the connection file for the user's clients.
     ///
+    /// The output is the only copy of the password. If it is redirected to a file, the file's mode is set to 0600.
+    ///
     /// Example: corelog user add shop --produce orders --consume 'orders*' --group shop > shop.profile
     Add {
         /// Name of the user: 1 to 128 letters, digits, dots, hyphens, underscores and @.
@@ -42,6 +44,9 @@ pub enum UserCommand {
     /// Give a user a new random password, and print the user's new client file.
     ///
     /// Do not redirect the output to the profile that this command uses: the shell would empty that file first.
+    ///
+    /// Running Corelog clients reload their profile. To change a password without a restart, use --keep, write the output
+    /// to a new file, and rename that file to the profile.
     Rotate {
         /// Name of the user.
         #[arg(value_parser = super::name)]
@@ -53,7 +58,7 @@ pub enum UserCommand {
         #[command(flatten)]
         file: FileOptions,
     },
-    /// Delete a user with its ACL rules, roles and quotas, and close its connections.
+    /// Delete a user with its ACL rules, roles and quotas, and close its connections. The last admin cannot be deleted.
     Delete {
         /// Name of the user.
         #[arg(value_parser = super::name)]

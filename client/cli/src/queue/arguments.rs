@@ -42,7 +42,7 @@ pub enum QueueCommand {
     Send {
         #[command(flatten)]
         produce: Box<Produce>,
-        /// Deliver the jobs after this time, as in 10m.
+        /// Deliver the jobs after this time, as in 10m. The delay must be shorter than the topic's retention.
         #[arg(long, value_name = "TIME", value_parser = span)]
         delay: Option<Duration>,
         /// Deliver the jobs from this time on, as in 2026-01-31T12:00:00Z.
@@ -77,7 +77,9 @@ pub enum QueueCommand {
 ///
 /// If a job is canceled or released, or its lease expires, its program is killed along with any processes that the
 /// program has started. The same happens if this command is killed. Processes that a failed job leaves behind are
-/// killed too.
+/// killed too. On Linux, this includes processes that have left the process group, for example through `timeout` or
+/// `setsid`, as long as they keep the inherited variable CORELOG_JOB_RUN. A helper process, `job-guard`, does the killing
+/// if this command dies.
 #[derive(Args, Debug)]
 pub struct Work {
     #[command(flatten)]

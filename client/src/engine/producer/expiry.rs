@@ -5,6 +5,9 @@
 //! | is waiting, or was definitely refused | definite | are copied into a new batch just before they are sent |
 //! | is at least partly in the driver's buffer | definite, because the engine closes that link first | the same |
 //! | was sent and has no reply yet | indefinite, until it is resolved | share its outcome if it is stored, and are otherwise copied: see `resolution.rs` |
+//!
+//! Records with different deadlines share a batch, because a batch for each deadline would end batching, and applying the
+//! earliest deadline to all would fail records early.
 
 use super::batch::{Batch, BatchState};
 use super::deadlines::Due;

@@ -235,6 +235,9 @@ impl Queue {
     }
 
     /// Ends the leases that were granted in replies that the worker never received.
+    ///
+    /// The worker names the lost fetches, because a list of the leases that it still holds would be wrong as soon as a
+    /// later reply overtook the list. A lost fetch stays lost, so a late report is harmless.
     pub fn on_replies_lost(&mut self, cx: &mut Context<'_>, worker: u64, fetches: Range<u64>) {
         let lost = self.leases.held_by(worker, fetches);
         let returned: Changes =

@@ -3,6 +3,8 @@
 //!
 //! The location is only a hint, because batches move during cleaning and repairs. It includes a checksum that was
 //! computed from a verified batch, so a reader can tell whether the record is still there.
+//!
+//! A compressed record has no such location. Reading it alone would need a second copy of the records, sorted by due time.
 
 use std::num::NonZeroU32;
 use std::ops::Range;

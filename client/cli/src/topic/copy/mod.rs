@@ -42,6 +42,9 @@ const TRANSACTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// are translated. Queues are copied without their finished jobs. If interrupted, run the same command again to
 /// continue. Stop the producers, consumers and workers of the new topic first, because a group keeps any offset that it
 /// has already committed in the new topic.
+///
+/// A new topic gets the configs of the source. The command fails if an existing topic has another policy, or if the last
+/// record of one of its partitions differs from the source's record at that position.
 #[derive(Args, Debug)]
 pub struct CopyTopic {
     /// Name of the topic in the other cluster.
