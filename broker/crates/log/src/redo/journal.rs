@@ -239,7 +239,13 @@ impl RedoJournal {
         row: Row,
         bytes: Piece,
     ) -> Option<u64> {
-        assert!(!self.is_writing());
+        assert!(!self.is_writing(), "the write in flight still owns the list of logs");
+        assert_eq!(
+            row.fragment_bytes(),
+            bytes.len as usize,
+            "a replay finds a fragment by its row"
+        );
+
         let content_bytes =
             write_bytes(self.rows.len() + 1, self.fragment_bytes() + bytes.len as usize);
         if !self.is_ready()
@@ -287,6 +293,17 @@ impl RedoJournal {
         if self.rows.is_empty() {
             self.owners.clear();
         }
+        assert_eq!(self.pieces.len(), self.rows.len());
+        assert_eq!(
+            self.owners.len(),
+            self.rows.len(),
+            "exactly the logs in this write learn that it is durable"
+        );
+        assert!(
+            self.rows.is_empty() || self.ring.head() >= self.ring.bytes(),
+            "the first wipe is not fsynced yet"
+        );
+
         let begins_wipe = self.wiper.on_write(&self.ring, io.now.monotonic, self.has_fragments());
         self.counters.wipes += u64::from(begins_wipe);
 
@@ -299,6 +316,11 @@ impl RedoJournal {
         let ring_bytes = self.ring.bytes();
         let header =
             TableHeader { journal_id: self.id, ring_bytes, position, oldest, bytes: bytes as u32 };
+        assert!(header.offset() + bytes <= ring_bytes as usize, "a write never wraps around");
+        assert!(
+            header.end() <= oldest + ring_bytes,
+            "a write spares the fragments that a replay needs"
+        );
 
         let slot = io.memory.allocate(bytes);
         header.encode(&self.rows, &mut io.memory.bytes_mut(slot)[..bytes]);
@@ -308,6 +330,10 @@ impl RedoJournal {
             io.memory.release(piece.slot);
             offset += piece.len as usize;
         }
+        assert!(
+            offset + fragments_start(self.rows.len()) <= bytes,
+            "the fragments end before the second table"
+        );
         self.rows.clear();
 
         self.attest_at = Monotonic::NEVER;
@@ -353,6 +379,8 @@ impl RedoJournal {
         flight: WriteInFlight,
         done: &DiskDone,
     ) -> Completion {
+        assert!(!self.has_fragments(), "no fragment is added during a write");
+
         let now = io.now.monotonic;
         self.state = State::Open(file, None);
         match (done, flight.written_at) {
@@ -365,7 +393,10 @@ impl RedoJournal {
             }
             (DiskDone::Failed(_), _) => Completion::Failed,
             // Nothing depends on the first wipe until it is complete, so one fsync at its end is enough.
-            (_, None) if self.ring.head() < self.ring.bytes() => Completion::Nothing,
+            (_, None) if self.ring.head() < self.ring.bytes() => {
+                assert!(self.owners.is_empty(), "a write with fragments always gets its fsync");
+                Completion::Nothing
+            }
             (_, None) => {
                 // The driver skips this fsync if it has opened the file with `O_DSYNC`.
                 io.disk(self.config.owner, DiskRequest::Flush { file });

@@ -7,6 +7,7 @@
 //! Positions only grow, and a write's offset in the file is its position modulo the file's size. Writes are contiguous
 //! and never wrap around the end of the file.
 
+use corelog_base::invariant;
 use corelog_base::limits::BLOCK_BYTES;
 
 /// Limit on the tables and fragments of one write. The driver submits writes up to this size without a system call of
@@ -58,7 +59,10 @@ impl Ring {
 
     /// Called with the position of the oldest fragment that is not stored, if there is one.
     pub fn set_oldest(&mut self, oldest_fragment: Option<u64>) {
-        self.oldest = oldest_fragment.unwrap_or(self.head);
+        let oldest = oldest_fragment.unwrap_or(self.head);
+        assert!(oldest <= self.head, "a fragment is in an earlier write, or in the next one");
+        invariant!(oldest >= self.oldest, "a position that was given up may have been overwritten");
+        self.oldest = oldest;
     }
 
     /// Whether another write may begin.
@@ -78,9 +82,18 @@ impl Ring {
     /// of the file if the rest would be too small for the next write.
     pub fn advance(&mut self, content_bytes: usize) -> usize {
         assert!(self.has_room() && content_bytes <= self.content_bytes_max());
+        assert!(
+            content_bytes > 0 && content_bytes.is_multiple_of(BLOCK_BYTES),
+            "direct I/O takes whole blocks"
+        );
+
         let left = (self.bytes - self.head % self.bytes) as usize;
         let is_last = left - content_bytes < self.content_bytes_max();
         let write_bytes = if is_last { left } else { content_bytes };
+        assert!(
+            write_bytes as u64 <= write_bytes_max(self.bytes),
+            "`has_room` and a replay rely on this bound"
+        );
         self.head += write_bytes as u64;
         write_bytes
     }
