@@ -29,7 +29,7 @@ use super::{MOVE_CHANGED, started_move};
 
 /// After this time an export replies with what it has. It is below the usual timeout of a seal, so that the client learns
 /// which transaction is in the way.
-const REPLY_WITHIN: Nanos = Nanos::from_millis(1_500);
+pub(super) const REPLY_WITHIN: Nanos = Nanos::from_millis(1_500);
 
 const DAMAGED: Refusal = Refusal::new(
     ErrorCode::RangeCorrupt,
@@ -52,13 +52,27 @@ pub(super) struct Export {
     has_unsaved_trim: bool,
     /// The lane's lowest time during this export. It can decrease if the clock is set back.
     lane_time: Wall,
-    awaited_writes: Option<Vec<(ProducerId, TransactionNumber)>>,
-    /// Set once a sealed move is closed, with the LSN up to which the lane must commit before anything is reported.
-    trailer: Option<(Trailer, Lsn)>,
+    phase: Phase,
+}
+
+/// Only the export of a sealed move hands the partitions over, and it must first see their last record.
+#[derive(Debug)]
+enum Phase {
+    /// The move is not sealed, so producers go on writing.
+    Unsealed,
+    /// Transactions, atomic writes or trims may still change the partitions. `awaited_writes` are the atomic writes that
+    /// were unfinished when the last transaction had ended.
+    Closing { awaited_writes: Option<Vec<(ProducerId, TransactionNumber)>> },
+    /// Nothing changes the partitions any more. The export reads once the lane has committed up to `end`.
+    Closed { trailer: Trailer, end: Lsn },
 }
 
 impl Export {
     pub fn new(request: MoveExport, now: Monotonic, chunk_bytes: usize) -> Self {
+        let phase = match request.attempt {
+            0 => Phase::Unsealed,
+            _ => Phase::Closing { awaited_writes: None },
+        };
         Self {
             request,
             deadline: now + REPLY_WITHIN,
@@ -69,8 +83,7 @@ impl Export {
             read_end: Offset(0),
             has_unsaved_trim: false,
             lane_time: Wall(i64::MAX),
-            awaited_writes: None,
-            trailer: None,
+            phase,
         }
     }
 
@@ -81,10 +94,6 @@ impl Export {
         lane: &mut Lane,
     ) -> Result<Option<MoveExportReply>, Refusal> {
         let is_overdue = cx.now.monotonic >= self.deadline;
-        if self.request.id == 0 {
-            return Ok(self.measure(cx, lane, is_overdue));
-        }
-
         let view = Arc::clone(cx.view);
         let (running, attempt) = (started_move(&view, self.request.id)?, self.request.attempt);
         let named = self.request.positions.iter().map(|position| position.partition);
@@ -95,18 +104,31 @@ impl Export {
             return Err(MOVE_CHANGED);
         }
 
-        if attempt > 0 && !self.try_close(lane, &running.route) {
-            let open = lane.transaction_in(&running.route).map(|open| open.producer.id.0);
-            self.trailer.take_if(|_| is_overdue);
+        self.try_close(lane, &running.route);
+        let may_read = match self.phase {
+            Phase::Unsealed => true,
+            Phase::Closing { .. } => false,
+            Phase::Closed { end, .. } => end <= lane.log().commit_index(),
+        };
+        if !may_read {
+            let open_transaction =
+                lane.transaction_in(&running.route).map(|open| open.producer.id.0);
             return Ok(is_overdue
-                .then(|| MoveExportReply { open_transaction: open, ..self.reply(lane.log()) }));
+                .then(|| MoveExportReply { open_transaction, ..self.reply(lane.log(), None) }));
         }
 
         self.lane_time = self.lane_time.min(Wall(lane.log_mut().lane_time(&mut cx.io())));
         // A disk read is never abandoned, because a slow disk would then make no progress at all.
         let is_done = self.read_parts(cx, lane)?
             || is_overdue && !matches!(self.reader, Reader::Reading { .. });
-        Ok(is_done.then(|| self.reply(lane.log())))
+        if !is_done {
+            return Ok(None);
+        }
+        let trailer = match std::mem::replace(&mut self.phase, Phase::Unsealed) {
+            Phase::Closed { trailer, .. } => Some(trailer),
+            Phase::Unsealed | Phase::Closing { .. } => None,
+        };
+        Ok(Some(self.reply(lane.log(), trailer)))
     }
 
     /// Called when any export's disk read in this lane completes.
@@ -130,8 +152,10 @@ impl Export {
         self.reader.take_damage(now)
     }
 
-    /// Takes the trailer once the move is closed. Returns true when the lane has committed everything up to that moment.
-    fn try_close(&mut self, lane: &mut Lane, route: &Route) -> bool {
+    /// Goes from `Closing` to `Closed` if nothing can change the partitions any more.
+    fn try_close(&mut self, lane: &mut Lane, route: &Route) {
+        let Phase::Closing { awaited_writes } = &mut self.phase else { return };
+
         // An atomic write's outcome is recorded only after its markers, and has to be part of the handover. By then the
         // write no longer names its partitions, so wait for all that were unfinished when the move was closed.
         let mut has_atomic_write = || {
@@ -139,16 +163,12 @@ impl Export {
             let atomic =
                 unfinished.filter(|open| matches!(open.number, TransactionNumber::Atomic(_)));
             let writes = Vec::from_iter(atomic.map(|open| (open.producer.id, open.number)));
-            let awaited = self.awaited_writes.get_or_insert_with(|| writes.clone());
+            let awaited = awaited_writes.get_or_insert_with(|| writes.clone());
             writes.iter().any(|write| awaited.contains(write))
         };
         let is_trimming =
             || route.partitions.iter().any(|id| lane.log().has_pending_log_start(*id));
-        if self.trailer.is_none()
-            && lane.transaction_in(route).is_none()
-            && !has_atomic_write()
-            && !is_trimming()
-        {
+        if lane.transaction_in(route).is_none() && !has_atomic_write() && !is_trimming() {
             let log = lane.log_mut();
             let jumps_of = |&partition: &PartitionId| {
                 log.jumps(partition).iter().map(move |it| Jump {
@@ -163,10 +183,9 @@ impl Export {
                 jumps: route.partitions.iter().flat_map(jumps_of).collect(),
                 handover: log.handover(&route.partitions),
             };
-            self.trailer = Some((trailer, log.next_lsn()));
+            self.phase = Phase::Closed { trailer, end: log.next_lsn() };
             log.flush_now();
         }
-        self.trailer.as_ref().is_some_and(|(_, end)| *end <= lane.log().commit_index())
     }
 
     /// Reads until the chunk is full or all partitions are at their end. Returns false if it has to wait.
@@ -274,10 +293,10 @@ impl Export {
         }
     }
 
-    fn reply(&mut self, log: &Log) -> MoveExportReply {
+    fn reply(&mut self, log: &Log, trailer: Option<Trailer>) -> MoveExportReply {
         let positions = std::mem::take(&mut self.request.positions);
         let is_complete = self.current == positions.len();
-        let trailer = self.trailer.take().filter(|_| is_complete).map(|(trailer, _)| trailer);
+        let trailer = trailer.filter(|_| is_complete);
         MoveExportReply {
             has_handover: trailer.is_some(),
             chunk: Some(
@@ -294,52 +313,15 @@ impl Export {
             ..MoveExportReply::default()
         }
     }
-
-    /// Estimates what a move would copy from the given positions on. Returns `None` while the bucket's part is being counted.
-    fn measure(&self, cx: &Cx<'_>, lane: &mut Lane, is_overdue: bool) -> Option<MoveExportReply> {
-        let positions = &self.request.positions;
-        let partitions = || positions.iter().map(|position| position.partition);
-        let log = lane.log_mut();
-        let is_evicted =
-            |log: &Log, id| log.disk_start(id) > log.partition(id).map(|bounds| bounds.log_start);
-
-        let has_evicted = partitions().any(|id| is_evicted(log, id));
-        let in_bucket = has_evicted.then(|| log.bucket_usage(cx.now.monotonic)).flatten();
-        if has_evicted && in_bucket.is_none() && !is_overdue {
-            return None;
-        }
-        let bytes_of = |position: &MovePosition| {
-            let id = position.partition;
-            let uploaded = in_bucket.as_ref().and_then(|usage| usage.get(&id).copied());
-            let local = log.partition_bytes(id).map(|bytes| bytes.live);
-            let bytes = local.max(uploaded.filter(|_| is_evicted(log, id))).unwrap_or(0);
-
-            let all = offsets_left(log, &[MovePosition { partition: id, offset: Offset(0) }]);
-            let left = offsets_left(log, std::slice::from_ref(position));
-            (u128::from(bytes) * u128::from(left) / u128::from(all.max(1))) as u64
-        };
-
-        // An atomic write that accepts a job leaves no producer entry in the job's partition.
-        let has_queues = |id: PartitionId| stable_offsets(log, id.queue_state()).1 > Offset(0);
-        let has_atomic_writes = log.transactions().atomic_writers().any(|(producer, owner)| {
-            partitions().any(|id| has_queues(id) || log.producers().contains(id, producer, owner))
-        });
-        Some(MoveExportReply {
-            stored_bytes: positions.iter().map(bytes_of).sum(),
-            offsets_left: offsets_left(log, positions),
-            has_atomic_writes,
-            ..MoveExportReply::default()
-        })
-    }
 }
 
 /// A partition's log start offset and last stable offset. The state partition of a queue may not exist yet.
-fn stable_offsets(log: &Log, partition: PartitionId) -> (Offset, Offset) {
+pub(super) fn stable_offsets(log: &Log, partition: PartitionId) -> (Offset, Offset) {
     let bounds = log.partition(partition).unwrap_or_default();
     (bounds.log_start, log.stable_end(partition, bounds.high_watermark))
 }
 
-fn offsets_left(log: &Log, positions: &[MovePosition]) -> u64 {
+pub(super) fn offsets_left(log: &Log, positions: &[MovePosition]) -> u64 {
     let left = |&MovePosition { partition, offset }: &MovePosition| {
         let (log_start, end) = stable_offsets(log, partition);
         log.jumps(partition).count(offset.max(log_start)..end)

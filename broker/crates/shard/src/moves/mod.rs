@@ -4,6 +4,7 @@
 //! partition in the target's log says how far the copy has come. `lanes/src/seal.rs` pauses the writes at the end of a move.
 
 mod chunk;
+mod estimate;
 mod export;
 mod import;
 
@@ -23,15 +24,19 @@ use corelog_lanes::Lanes;
 use corelog_log::{Read, ReadId};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::LaneId;
-use corelog_protocol::message::{MoveReply, MoveRequest};
+use corelog_protocol::message::{MoveExport, MoveReply, MoveRequest};
 use corelog_step::loan::{Loan, Permits};
 use corelog_step::{Cx, LaneIndex};
 
+use self::estimate::Estimate;
 use self::export::Export;
 use self::import::Import;
 
 /// The size of a chunk, which its last batch may exceed. An import delays the lane's other writes by one write of this size.
 const CHUNK_BYTES: usize = 512 << 10;
+
+/// The id in an export request that asks only for an estimate.
+const NO_MOVE: u64 = 0;
 
 const REQUEST_TIMEOUT: Nanos = Nanos::from_secs(20);
 
@@ -72,6 +77,7 @@ struct Job {
 
 #[derive(Debug)]
 enum Work {
+    Estimate(Estimate),
     Export(Export),
     Import(Import),
 }
@@ -131,6 +137,9 @@ impl MoveRequests {
 
         let now = cx.now.monotonic;
         let (version, work) = match request {
+            MoveRequest::Export(MoveExport { id: NO_MOVE, version, positions, .. }) => {
+                (version, Work::Estimate(Estimate::new(positions, now)))
+            }
             MoveRequest::Export(export) => {
                 self.active_at.entry(export.id).and_modify(|at| *at = now);
                 (export.version, Work::Export(Export::new(export, now, chunk_bytes)))
@@ -229,6 +238,9 @@ impl Job {
         }
 
         Ok(match &mut self.work {
+            Work::Estimate(estimate) => {
+                estimate.advance(cx, &mut lanes[index]).map(MoveReply::Export)
+            }
             Work::Export(export) => {
                 let reply = export.advance(cx, &mut lanes[index])?;
                 follow_up
