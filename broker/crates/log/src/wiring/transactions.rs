@@ -26,7 +26,8 @@ impl Log {
         count: usize,
         retry_ms: i64,
     ) -> bool {
-        self.producers.admit(sender, count, self.tail.read_clock(now), retry_ms)
+        let time = self.tail.read_clock(now);
+        self.producers.admit(sender, count, time, retry_ms, &self.tail.transactions)
     }
 
     pub fn producers(&self) -> &Producers {

@@ -26,6 +26,7 @@ impl Producers {
         count: usize,
         time: i64,
         retry_ms: i64,
+        transactions: &Transactions,
     ) -> bool {
         // The more entries an account holds, the less it gets of the overdraft.
         let held = self.by_age.owners().held_by(writer);
@@ -36,7 +37,7 @@ impl Producers {
         let is_admitted =
             self.by_age.oldest_first().take(missing).all(|at| self.slots[at].time <= cutoff) || {
                 let displaced = self.by_age.owners().displaced_by(writer);
-                self.evictable_of(&displaced, missing, cutoff).count() == missing
+                self.flagging_of(&displaced, missing, transactions).count() == missing
             };
         if !is_admitted {
             (self.last_full, self.crowded_owner) = (Some(time), writer.clone());
@@ -50,7 +51,9 @@ impl Producers {
         for _ in 0..2 {
             if self.len() >= self.count_max {
                 let displaced = self.by_age.owners().displaced_by(writer);
-                self.evict_first(SPARED_MAX, transactions, |table| table.evictable(&displaced));
+                self.evict_first(SPARED_MAX, transactions, |table| {
+                    table.evictable(&displaced, transactions)
+                });
             }
         }
 
@@ -82,23 +85,24 @@ impl Producers {
         if has_owners { with_overdraft(self.count_max) } else { self.count_max }
     }
 
-    /// An entry that no retry needs, preferably one of this owner's. Other owners lose only idle entries.
-    fn evictable(&self, owner: &Account) -> Option<u32> {
-        let cutoff = self.now.saturating_sub(PRODUCER_RETRY_MS);
-        let is_idle = |at: &u32| self.slots[*at].time <= cutoff;
-        self.evictable_of(owner, 1, cutoff).next().or(self.by_age.oldest().filter(is_idle))
+    /// An entry that no retry needs: an idle one, preferably this owner's, or else one of its native producers.
+    fn evictable(&self, owner: &Account, transactions: &Transactions) -> Option<u32> {
+        let is_idle = |at: &u32| self.now.saturating_sub(self.slots[*at].time) >= PRODUCER_RETRY_MS;
+        let idle =
+            self.by_age.oldest_of(owner).filter(is_idle).or(self.by_age.oldest().filter(is_idle));
+        idle.or_else(|| self.flagging_of(owner, 1, transactions).next())
     }
 
-    /// Up to `count` of the owner's oldest entries that are idle since `cutoff`, or whose producers flag their retries.
-    fn evictable_of(
+    /// Up to `count` of the owner's oldest entries whose producers flag their retries, and have no open transaction.
+    fn flagging_of(
         &self,
         owner: &Account,
         count: usize,
-        cutoff: i64,
+        transactions: &Transactions,
     ) -> impl Iterator<Item = u32> {
         let is_evictable = move |at: &u32| {
-            let entry = &self.slots[*at];
-            entry.time <= cutoff || entry.pair.producer.flags_retries()
+            let producer = self.slots[*at].pair.producer;
+            producer.flags_retries() && transactions.get(producer).is_none()
         };
         self.by_age.oldest_first_of(owner).take(count + SPARED_MAX).filter(is_evictable).take(count)
     }

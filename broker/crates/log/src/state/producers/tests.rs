@@ -1,5 +1,6 @@
 //! Tests deduplication without a log.
 
+use corelog_base::io::time::Wall;
 use corelog_protocol::checksum::crc32c;
 
 use super::*;
@@ -364,7 +365,9 @@ fn idle_pairs_of_many_departed_clients_make_room_for_the_live_ones_of_a_new_clie
     }
 
     for count in 1..=10 {
-        assert_eq!(write(200 + count as u64, 255, PRODUCER_RETRY_MS + 1), count);
+        // The client's own producers come last, although they flag their retries.
+        let producer = ProducerId::draw_flagging_retries(Wall(count as i64 * 64), 0);
+        assert_eq!(write(producer.0, 255, PRODUCER_RETRY_MS + 1), count);
     }
 }
 
