@@ -108,7 +108,9 @@ fn check_listing(text: &str) -> Result<(), &'static str> {
     if !text.contains("<ListBucketResult") && !text.contains("<EnumerationResults") {
         return Err("the response is no listing");
     }
-    if text.contains("<IsTruncated>true") && !text.contains("<NextContinuationToken>") {
+    let has_token =
+        text.split_once("<NextContinuationToken>").is_some_and(|(_, rest)| !rest.starts_with('<'));
+    if text.contains("<IsTruncated>true") && !has_token {
         return Err("the listing is truncated, but has no continuation token");
     }
     Ok(())

@@ -275,7 +275,9 @@ fn look(run: &Run<'_, '_>) -> Job<Result<Look, BucketError>> {
 /// the successor again, from the same evidence or from a later restore point.
 fn supersede(run: &mut Run<'_, '_>, by: Successor) -> String {
     run.propose(BucketChange::Superseded { generation: run.record.generation, by });
-    "another cluster writes to the bucket".into()
+
+    // The metadata decides. A new controller leader may not have applied the number of its own last restore point yet.
+    "the bucket has a restore point or a claim that the controller does not know yet".into()
 }
 
 fn data_lanes(run: &Run<'_, '_>) -> Vec<LaneId> {

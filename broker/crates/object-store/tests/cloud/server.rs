@@ -118,7 +118,11 @@ impl Store {
             |content| text(200, format!("<ListBucketResult>{content}</ListBucketResult>"));
         match request.query.get("prefix").map(String::as_str) {
             Some("broken/proxy/") => return text(200, "<html>Please log in.</html>".into()),
-            Some("broken/truncated/") => return listing("<IsTruncated>true</IsTruncated>"),
+            Some("broken/truncated/") => {
+                return listing(
+                    "<IsTruncated>true</IsTruncated><NextContinuationToken></NextContinuationToken>",
+                );
+            }
             Some("broken/endless/") => {
                 return listing("<NextContinuationToken>1</NextContinuationToken>");
             }
