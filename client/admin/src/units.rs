@@ -148,10 +148,11 @@ pub fn size(text: &str) -> Result<ByteSize, String> {
 
 /// Parses a number that may have a fraction, but refuses one whose dot may separate thousands, as in `10.000`.
 pub fn decimal(text: &str) -> Result<f64, String> {
-    if text
-        .split_once('.')
-        .is_some_and(|(whole, fraction)| fraction.len() == 3 && !whole.starts_with('0'))
-    {
+    if text.split_once('.').is_some_and(|(whole, fraction)| {
+        fraction.len() == 3
+            && fraction.parse::<u16>().is_ok()
+            && whole.starts_with(|first| ('1'..='9').contains(&first))
+    }) {
         return Err(
             "write thousands without a dot, and a fraction with more or fewer than three digits"
                 .into(),
@@ -332,7 +333,7 @@ mod tests {
         assert!("0".parse::<Bytes>().is_err());
         assert!("many".parse::<Bytes>().is_err());
         assert!(size("100.5").is_err() && decimal("10.000").is_err());
-        assert_eq!(["10000", "0.125", "2.5"].map(decimal), [10_000.0, 0.125, 2.5].map(Ok));
+        assert_eq!(["10000", "0.125", "2.5e3"].map(decimal), [10_000.0, 0.125, 2_500.0].map(Ok));
         assert_eq!(r"\t".parse(), Ok(Text(b"\t".to_vec())));
         assert_eq!(r"\\:".parse(), Ok(Text(b"\\:".to_vec())));
         assert_eq!(r"\r\n\0\xfE".parse(), Ok(Text(b"\r\n\0\xfe".to_vec())));

@@ -301,7 +301,7 @@ impl RedoJournal {
         );
         assert!(
             self.rows.is_empty() || self.ring.head() >= self.ring.bytes(),
-            "the first wipe is not fsynced yet"
+            "fragments follow the first wipe"
         );
 
         let begins_wipe = self.wiper.on_write(&self.ring, io.now.monotonic, self.has_fragments());

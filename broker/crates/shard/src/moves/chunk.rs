@@ -37,7 +37,7 @@ pub(super) struct Part {
 }
 
 /// Everything besides the records that the target needs in order to take over.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Trailer {
     pub attempt: u32,
     pub source_epoch: Epoch,

@@ -52,12 +52,12 @@ pub(super) struct Export {
     has_unsaved_trim: bool,
     /// The lane's lowest time during this export. It can decrease if the clock is set back.
     lane_time: Wall,
-    phase: Phase,
+    stage: Stage,
 }
 
 /// Only the export of a sealed move hands the partitions over, and it must first see their last record.
 #[derive(Debug)]
-enum Phase {
+enum Stage {
     /// The move is not sealed, so producers go on writing.
     Unsealed,
     /// Transactions, atomic writes or trims may still change the partitions. `awaited_writes` are the atomic writes that
@@ -69,9 +69,9 @@ enum Phase {
 
 impl Export {
     pub fn new(request: MoveExport, now: Monotonic, chunk_bytes: usize) -> Self {
-        let phase = match request.attempt {
-            0 => Phase::Unsealed,
-            _ => Phase::Closing { awaited_writes: None },
+        let stage = match request.attempt {
+            0 => Stage::Unsealed,
+            _ => Stage::Closing { awaited_writes: None },
         };
         Self {
             request,
@@ -83,7 +83,7 @@ impl Export {
             read_end: Offset(0),
             has_unsaved_trim: false,
             lane_time: Wall(i64::MAX),
-            phase,
+            stage,
         }
     }
 
@@ -105,10 +105,10 @@ impl Export {
         }
 
         self.try_close(lane, &running.route);
-        let may_read = match self.phase {
-            Phase::Unsealed => true,
-            Phase::Closing { .. } => false,
-            Phase::Closed { end, .. } => end <= lane.log().commit_index(),
+        let may_read = match self.stage {
+            Stage::Unsealed => true,
+            Stage::Closing { .. } => false,
+            Stage::Closed { end, .. } => end <= lane.log().commit_index(),
         };
         if !may_read {
             let open_transaction =
@@ -124,9 +124,9 @@ impl Export {
         if !is_done {
             return Ok(None);
         }
-        let trailer = match std::mem::replace(&mut self.phase, Phase::Unsealed) {
-            Phase::Closed { trailer, .. } => Some(trailer),
-            Phase::Unsealed | Phase::Closing { .. } => None,
+        let trailer = match &self.stage {
+            Stage::Closed { trailer, .. } => Some(trailer.clone()),
+            Stage::Unsealed | Stage::Closing { .. } => None,
         };
         Ok(Some(self.reply(lane.log(), trailer)))
     }
@@ -154,7 +154,7 @@ impl Export {
 
     /// Goes from `Closing` to `Closed` if nothing can change the partitions any more.
     fn try_close(&mut self, lane: &mut Lane, route: &Route) {
-        let Phase::Closing { awaited_writes } = &mut self.phase else { return };
+        let Stage::Closing { awaited_writes } = &mut self.stage else { return };
 
         // An atomic write's outcome is recorded only after its markers, and has to be part of the handover. By then the
         // write no longer names its partitions, so wait for all that were unfinished when the move was closed.
@@ -183,7 +183,7 @@ impl Export {
                 jumps: route.partitions.iter().flat_map(jumps_of).collect(),
                 handover: log.handover(&route.partitions),
             };
-            self.phase = Phase::Closed { trailer, end: log.next_lsn() };
+            self.stage = Stage::Closed { trailer, end: log.next_lsn() };
             log.flush_now();
         }
     }
