@@ -129,7 +129,7 @@ impl ProducerId {
     pub const MAX: Self = Self(i64::MAX as u64);
 
     const RANDOM_BITS: u32 = 38;
-    const FLAGS_RETRIES: u64 = 1 << Self::RANDOM_BITS;
+    const EVICTABLE: u64 = 1 << Self::RANDOM_BITS;
 
     /// Returns a new id: 24 bits of the time, in units of 64 ms, a zero bit, and 38 bits of `random`.
     ///
@@ -142,17 +142,18 @@ impl ProducerId {
         Self((time | random >> (u64::BITS - Self::RANDOM_BITS)) & Self::MAX.0)
     }
 
-    /// Returns a new id for a producer that flags its retries, as native producers do and Kafka's cannot. A full
-    /// producer table may evict such a producer at any time, because its retry is never taken for a new batch.
+    /// Returns a new id that a full producer table may evict whenever it has no open transaction. That is safe for a
+    /// native producer, which flags its retries, and for a transactional one, which retries only within its transaction.
+    /// Kafka's other producers need their entry to recognize a retry.
     #[must_use]
-    pub const fn draw_flagging_retries(now: Wall, random: u64) -> Self {
-        Self(Self::draw(now, random).0 | Self::FLAGS_RETRIES)
+    pub const fn draw_evictable(now: Wall, random: u64) -> Self {
+        Self(Self::draw(now, random).0 | Self::EVICTABLE)
     }
 
-    /// Whether the id is from [`Self::draw_flagging_retries`].
+    /// Whether the id is from [`Self::draw_evictable`].
     #[must_use]
-    pub const fn flags_retries(self) -> bool {
-        self.0 & Self::FLAGS_RETRIES != 0
+    pub const fn is_evictable(self) -> bool {
+        self.0 & Self::EVICTABLE != 0
     }
 }
 

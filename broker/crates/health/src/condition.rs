@@ -395,8 +395,8 @@ conditions! {
     ConnectionsRefused: "connections_refused", Degraded;
 
     /// A lane remembers each producer for a day in order to deduplicate its retries. In the last 16 s, a lane's
-    /// producer table was full. The lane then evicts native producers, and others that have been idle for five
-    /// minutes, by when clients have stopped retrying. If it has none,
+    /// producer table was full. The lane then evicts native and transactional producers, and others that have been idle
+    /// for five minutes, by when clients have stopped retrying. If it has none,
     /// [new producers wait](../producers.md#limitations).
     ///
     /// Look for an application that creates a producer for each message, and change it to reuse one. Until then, you

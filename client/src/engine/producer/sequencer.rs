@@ -94,7 +94,7 @@ impl Sequencer {
     /// Generates the producer id, if the partition has none yet.
     pub(crate) fn ensure_id(&mut self, random: &mut Random, now: Wall) {
         if self.producer == ProducerId::NONE {
-            self.producer = ProducerId::draw_flagging_retries(now, random.next_u64());
+            self.producer = ProducerId::draw_evictable(now, random.next_u64());
         }
     }
 

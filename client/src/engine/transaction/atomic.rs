@@ -178,7 +178,7 @@ impl AtomicIds {
 impl AtomicId {
     fn draw(driver: &impl Driver) -> Self {
         let now = driver.now();
-        let producer = ProducerId::draw_flagging_retries(now.wall, driver.random());
+        let producer = ProducerId::draw_evictable(now.wall, driver.random());
         // Start numbering the writes at a random 48-bit value. Even if two clients draw the same producer id, neither
         // client then gets the outcome of the other's write.
         let number = driver.random() >> 16;

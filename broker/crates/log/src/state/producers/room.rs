@@ -1,8 +1,8 @@
 //! Makes room in a full producer table, without evicting an entry that a retry may still need.
 //!
 //! A Kafka client's retry is stored twice once its entry is gone. So a leader admits a new entry only if the table has
-//! space, an idle entry, or an entry of a native producer, whose retries are flagged. Accounts that hold few entries may
-//! also use the overdraft, so that a flood of producers delays only its own account.
+//! space, an idle entry, or one that its id marks as evictable. Accounts that hold few entries may also use the
+//! overdraft, so that a flood of producers delays only its own account.
 
 use corelog_base::account::Account;
 use corelog_base::io::time::Monotonic;
@@ -37,7 +37,7 @@ impl Producers {
         let is_admitted =
             self.by_age.oldest_first().take(missing).all(|at| self.slots[at].time <= cutoff) || {
                 let displaced = self.by_age.owners().displaced_by(writer);
-                self.flagging_of(&displaced, missing, transactions).count() == missing
+                self.evictable_of(&displaced, missing, transactions).count() == missing
             };
         if !is_admitted {
             (self.last_full, self.crowded_owner) = (Some(time), writer.clone());
@@ -85,16 +85,16 @@ impl Producers {
         if has_owners { with_overdraft(self.count_max) } else { self.count_max }
     }
 
-    /// An entry that no retry needs: an idle one, preferably this owner's, or else one of its native producers.
+    /// An entry that no retry needs: an idle one, preferably this owner's, or else one of its marked ones.
     fn evictable(&self, owner: &Account, transactions: &Transactions) -> Option<u32> {
         let is_idle = |at: &u32| self.now.saturating_sub(self.slots[*at].time) >= PRODUCER_RETRY_MS;
         let idle =
             self.by_age.oldest_of(owner).filter(is_idle).or(self.by_age.oldest().filter(is_idle));
-        idle.or_else(|| self.flagging_of(owner, 1, transactions).next())
+        idle.or_else(|| self.evictable_of(owner, 1, transactions).next())
     }
 
-    /// Up to `count` of the owner's oldest entries whose producers flag their retries, and have no open transaction.
-    fn flagging_of(
+    /// Up to `count` of the owner's oldest entries that are marked as evictable, and have no open transaction.
+    fn evictable_of(
         &self,
         owner: &Account,
         count: usize,
@@ -102,7 +102,7 @@ impl Producers {
     ) -> impl Iterator<Item = u32> {
         let is_evictable = move |at: &u32| {
             let producer = self.slots[*at].pair.producer;
-            producer.flags_retries() && transactions.get(producer).is_none()
+            producer.is_evictable() && transactions.get(producer).is_none()
         };
         self.by_age.oldest_first_of(owner).take(count + SPARED_MAX).filter(is_evictable).take(count)
     }

@@ -365,8 +365,8 @@ fn idle_pairs_of_many_departed_clients_make_room_for_the_live_ones_of_a_new_clie
     }
 
     for count in 1..=10 {
-        // The client's own producers come last, although they flag their retries.
-        let producer = ProducerId::draw_flagging_retries(Wall(count as i64 * 64), 0);
+        // The client's own producers come last, although they are evictable.
+        let producer = ProducerId::draw_evictable(Wall(count as i64 * 64), 0);
         assert_eq!(write(producer.0, 255, PRODUCER_RETRY_MS + 1), count);
     }
 }

@@ -367,7 +367,7 @@ fn native_producers_replace_each_other_in_a_full_table_and_spare_a_kafka_produce
     assert_eq!(produce_kafka(&mut world, 0, &from_kafka), Ok(0));
 
     for number in 1..200 {
-        let producer = ProducerId::draw_flagging_retries(Wall(number as i64 * 64), 0);
+        let producer = ProducerId::draw_evictable(Wall(number as i64 * 64), 0);
         let reply =
             produce_native(&mut world, partition, &batch_of((producer.0, 0, 0), "first", 1));
         assert_eq!(reply.offset(), Ok(Offset(number)));

@@ -181,6 +181,18 @@ fn deposed_coordinator_answers_no_commit_of_a_producer_that_its_successor_has_fe
     scene.assert_settled(partition, &["successor"]);
 }
 
+#[test]
+fn more_transactional_ids_than_the_producer_table_holds_commit_without_a_wait() {
+    let mut scene = Scene::new();
+    let partition = scene.partitions[1];
+    for number in 0..250 {
+        let mut producer = scene.init(&format!("job-{number}"), 60_000);
+        scene.write(&mut producer, partition, "record");
+        scene.commit(&mut producer);
+    }
+    scene.assert_settled(partition, &["record"; 250]);
+}
+
 /// KAFKA-9144.
 #[test]
 fn producer_with_an_open_transaction_is_not_evicted_by_many_others() {
