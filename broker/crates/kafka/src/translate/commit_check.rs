@@ -22,7 +22,6 @@ impl CommitCheck {
     pub async fn of(
         broker: &Broker,
         group: &str,
-        is_member: bool,
         offsets: impl Iterator<Item = (PartitionId, Offset)>,
     ) -> Self {
         // If a request names a partition twice, the last offset counts.
@@ -36,9 +35,8 @@ impl CommitCheck {
             Some(known) if offset > known.committed_end => {
                 Some((partition, KafkaError::OFFSET_OUT_OF_RANGE))
             }
-            // A member's offsets come from its fetches, and it often commits just once before it gives up a partition.
-            // So its commit must not fail for want of the partition's leader.
-            None if !is_member && offset > Offset(0) => {
+            // Without the bounds, the commit could hide a skip for good. Clients retry this error.
+            None if offset > Offset(0) => {
                 Some((partition, KafkaError::COORDINATOR_LOAD_IN_PROGRESS))
             }
             _ => None,

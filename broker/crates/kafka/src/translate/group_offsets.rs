@@ -102,7 +102,7 @@ pub(super) async fn offset_commit(
         OffsetChange::Set(new) => (new.partition, new.offset),
         OffsetChange::Remove { partition, .. } => (*partition, Offset(0)),
     });
-    let mut check = CommitCheck::of(broker, &request.group_id, member.epoch >= 0, offsets).await;
+    let mut check = CommitCheck::of(broker, &request.group_id, offsets).await;
     changes.retain(|change| !check.errors.contains_key(&change.partition()));
     let mut errors = commit_pages(broker, &request.group_id, &member, changes, &check).await;
     errors.append(&mut check.errors);

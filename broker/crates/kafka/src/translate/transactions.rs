@@ -197,8 +197,7 @@ pub(super) async fn commit_offsets(
             resolve(&*view_that(broker, |view| resolve(view).iter().all(Result::is_ok)).await?);
         let mut offsets: Vec<_> = resolved.iter().flatten().flatten().cloned().collect();
         let positions = offsets.iter().map(|new| (new.partition, new.offset));
-        let check =
-            CommitCheck::of(broker, &request.group_id, request.generation_id >= 0, positions).await;
+        let check = CommitCheck::of(broker, &request.group_id, positions).await;
         offsets.retain(|new| !check.errors.contains_key(&new.partition));
 
         let result = stage_offsets(broker, &request, &offsets, &check).await;

@@ -270,8 +270,8 @@ fn commit_beyond_the_end_is_refused_from_outsiders_and_members() {
 }
 
 #[test]
-fn only_a_member_commits_while_the_leader_of_its_partition_is_unreachable() {
-    for (is_member, expected) in [(false, KafkaError::COORDINATOR_LOAD_IN_PROGRESS), (true, NONE)] {
+fn commit_has_to_be_retried_while_the_leader_of_its_partition_is_unreachable() {
+    for is_member in [false, true] {
         let mut scene = Scene::new();
         let index = scene.remote();
         scene.produce(index, 10);
@@ -279,7 +279,7 @@ fn only_a_member_commits_while_the_leader_of_its_partition_is_unreachable() {
             scene.join();
         }
         scene.cluster.kill(scene.place(index).1);
-        assert_eq!(scene.commit(index, 10), expected);
+        assert_eq!(scene.commit(index, 10), KafkaError::COORDINATOR_LOAD_IN_PROGRESS);
     }
 }
 
