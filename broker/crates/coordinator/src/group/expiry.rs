@@ -60,6 +60,8 @@ impl GroupHandler<'_> {
         let Context { metadata, settings, .. } = self.cx;
         let records_ms = match metadata.stored_topic_of(partition) {
             _ if settings.offsets_retention_ms > 0 || metadata.is_purged(partition) => Some(0),
+            // An unfinished job holds the retention back for any length of time.
+            Some(topic) if topic.queues_digest != 0 => None,
             Some(topic) => topic.settings.retention_ms,
             // The partition is newer than this broker's metadata.
             None => None,

@@ -16,7 +16,8 @@ use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId, TopicId};
 use corelog_protocol::message::{
     DeleteRecords, GroupHeartbeat, GroupHeartbeatReply, GroupOffsets, GroupOffsetsReply, Message,
-    Subscription, TopicAlter, TopicChanges, TopicDelete, TopicUndelete,
+    QueueConfigure, QueueSettings, Subscription, TopicAlter, TopicChanges, TopicDelete,
+    TopicUndelete,
 };
 use corelog_shard::event::{DirectoryMeasure, Event};
 use corelog_sim::cluster::Cluster;
@@ -513,4 +514,22 @@ fn paused_group_keeps_its_offsets_for_the_retention_of_its_topic_and_a_week() {
         scene.pause(days);
         assert_eq!(scene.committed(0), expected, "after {days} more days");
     }
+}
+
+#[test]
+fn paused_group_keeps_its_offsets_while_a_queue_holds_the_retention_back() {
+    let mut scene = Scene::new();
+    let ((partition, leader), settings) = (scene.place(0), Some(QueueSettings::default()));
+    scene.native(
+        leader,
+        &QueueConfigure { partition, queue: "q".into(), settings, ..Default::default() },
+    );
+    scene.produce(0, 300);
+    assert_eq!(scene.commit(0, 100), NONE);
+    scene.settle();
+
+    for days in [8, 28, 2] {
+        scene.pause(days);
+    }
+    assert_eq!((scene.committed(0), scene.fetch(0, 100).is_ok()), (100, true));
 }
