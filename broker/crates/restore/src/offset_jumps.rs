@@ -16,7 +16,7 @@ use corelog_controller::State;
 use corelog_controller::topic::Topic;
 use corelog_protocol::batch::{EMPTY_BATCH_OFFSETS_MAX, RECORDS_PER_BATCH_MAX, empty_batch};
 use corelog_protocol::ids::{LaneId, Offset, PartitionId};
-use corelog_protocol::message::{CleanupPolicy, is_state_topic};
+use corelog_protocol::message::is_state_topic;
 
 /// Offsets covered by one batch of an offset jump.
 const BATCH_OFFSETS: u32 = 1_000_000_000;
@@ -88,11 +88,8 @@ impl OffsetJumps {
 
     /// The offset jump in a partition of `topic` that ends at `end`. It may be empty.
     pub fn range(self, topic: &Topic, end: Offset) -> Range<Offset> {
-        // Journals and job queues need no offset jump, because their read positions are restored together with their
-        // lane.
-        let has_consumers =
-            !is_state_topic(&topic.name) && topic.settings.cleanup.policy != CleanupPolicy::Queue;
-        end..end.advance(if has_consumers { self.offsets } else { 0 })
+        // A journal needs no offset jump, because only the broker reads it.
+        end..end.advance(if is_state_topic(&topic.name) { 0 } else { self.offsets })
     }
 
     /// The offset jumps of all partitions in a lane, given their end offsets.

@@ -61,7 +61,7 @@ fn fill(client: &Client) {
     let admin = client.admin();
     eventually(PATIENCE, || admin.create_topic_if_missing("orders", 6));
     admin.create_topic_with("prices", TopicSettings::compacted(3)).unwrap();
-    admin.create_topic("jobs", 1).unwrap();
+    admin.create_topic_with("jobs", TopicSettings::queue(1)).unwrap();
     for (topic, count) in [("orders", 60), ("prices", 10), ("jobs", 3)] {
         send_numbered(&client.producer(), topic, &mut 0, count);
     }
@@ -145,6 +145,13 @@ fn lost_cluster_returns_with_records_users_offsets_jobs_and_whole_transactions()
     let mut worker = client.queue(QueueConfig::new("jobs")).unwrap();
     let jobs = [(); 2].map(|()| worker.recv_blocking(PATIENCE).unwrap().unwrap());
     assert_eq!(BTreeSet::from(jobs.map(|job| job.receipt().offset.0)), [1, 2].into());
+    send_numbered(&client.producer(), "jobs", &mut 4, 1);
+    let mut offsets = std::iter::from_fn(|| worker.recv_blocking(PATIENCE).unwrap())
+        .map(|job| job.receipt().offset.0);
+    assert!(
+        offsets.find(|offset| *offset > 2).unwrap() >= GAP,
+        "the offset of the lost job is not reused"
+    );
 
     let user = profile.login(Some(Login::password("shop", "secret")));
     Client::builder().profile(&user).connect().unwrap().admin().login().unwrap();
