@@ -33,7 +33,7 @@ const AUTHORITY_FIX: &str = "use a profile or key of this cluster; after a rotat
 const CREDENTIALS_FIX: &str = "an admin, or `corelog --cluster-key FILE`, can see the users with \
     `user list`, and write a new profile with `user rotate NAME`";
 
-/// The list of exit codes, as shown by `corelog --help` and in the README.
+/// The list of exit codes, as shown by `corelog --help` and in the reference of errors.
 pub const EXIT_CODES: &str = "\
 Exit codes:
   0  success, also if the reader of the output has closed the pipe

@@ -1,7 +1,7 @@
 //! Kafka's protocol, translated into the [requests](corelog_api::Request) that native clients also make.
 //!
 //! This crate owns Kafka's wire format, versions and error codes. It stores nothing, knows nothing about connections
-//! and does no I/O. The shard's `wire/kafka/` feeds it a connection's bytes and passes the resulting requests to
+//! and does no I/O. `connections/src/kafka/` feeds it a connection's bytes and passes the resulting requests to
 //! `dispatch`.
 //!
 //! | module | subject |

@@ -1,4 +1,4 @@
-//! Login messages. They have no translation because they change connection state, so the shard's `wire/login/` handles
+//! Login messages. They have no translation because they change connection state, so `connections/src/login/` handles
 //! them.
 
 use super::api;

@@ -85,7 +85,7 @@ impl Original<'_> {
             self.manifest.next_content(config, self.segments, self.tail, self.replica);
         // The vote file is not copied, so a promised epoch in the manifest would make the replica report its vote as
         // lost. Clearing the epoch does not revoke the promise: without a vote file, the replica follows no leader
-        // until it has promised the lane's current epoch, which is at least as high (see the shard's `lost_vote.rs`).
+        // until it has promised the lane's current epoch, which is at least as high (see `lost_vote.rs` in `lanes`).
         manifest.promised = Epoch(0);
         manifest
     }
