@@ -81,6 +81,7 @@ impl Lanes {
         &mut self.quiet_producers
     }
 
+    #[expect(clippy::len_without_is_empty, reason = "no caller asks")]
     pub fn len(&self) -> usize {
         self.list.len()
     }
