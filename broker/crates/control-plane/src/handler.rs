@@ -475,7 +475,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Applies committed commands, sends messages, and writes records. Returns proposals that will not be committed,
-    /// see [`GroupWork::dropped`].
+    /// see `GroupWork::dropped`.
     pub fn run_group(&mut self, cx: &mut Cx<'_>) -> Vec<(Proposer, bool)> {
         let mut work = GroupWork::default();
         loop {

@@ -4,13 +4,13 @@
 //! change → queue → proposed → committed: applied → view to all shards → applied there: client answered
 //!     └──► another broker is the controller leader: forwarded to it ─────────┘
 //! ```
-//! - [`state`] has the controller itself, and [`requests`] the pending changes.
-//! - [`registration`] covers how brokers join. `first_start` decides between a new cluster and an existing one, and
+//! - `state` has the controller itself, and `requests` the pending changes.
+//! - `registration` covers how brokers join. `first_start` decides between a new cluster and an existing one, and
 //!   `rejoin` brings back a broker that has lost its metadata.
 //! - `rollout` waits until all brokers have applied a change to users or ACL rules.
-//! - `healing` runs the healer, and [`bucket`] takes restore points.
+//! - `healing` runs the healer, and `bucket` takes restore points.
 //! - [`standings`] compares this broker's clock and bucket access with the other brokers'.
-//! - [`handler`] connects the controller to clients and to lane 0's log, which stores the Raft group's records. `peers`
+//! - `handler` connects the controller to clients and to lane 0's log, which stores the Raft group's records. `peers`
 //!   connects it to other brokers.
 //! - `steps` has what the controller does at startup, on each tick and at shutdown. `shard/src/state/controller.rs`
 //!   calls these steps, and passes new views to the shards.

@@ -35,7 +35,7 @@ pub fn replicas_of(view: &View, topic: &Topic) -> u8 {
     lane.map_or(1, |lane| u8::try_from(lane.replicas.len()).unwrap_or(u8::MAX)).max(1)
 }
 
-/// Upper bound on the size of [`topic_info`] in a reply, in bytes.
+/// Upper bound on the size of `topic_info` in a reply, in bytes.
 pub fn topic_info_bytes_max(view: &View, topic: &Topic) -> usize {
     let partitions = topic.settings.partitions as usize;
     let copies = partitions * usize::from(view.state().new_topic_replicas());

@@ -1,6 +1,6 @@
 //! State machines that live on a partition: consumer groups, work queues and transactional ids.
 //!
-//! The state is a fold over the records of one partition, so it is replicated like any other data. A [`host::Host`]
+//! The state is a fold over the records of one partition, so it is replicated like any other data. A `host::Host`
 //! does everything that such machines have in common:
 //!
 //! ```text
@@ -14,7 +14,7 @@
 //! until the journal is committed up to that point. A snapshot is a set of records that rebuilds the whole state. Once
 //! a snapshot is committed, the log start offset therefore advances to the start of that snapshot.
 //!
-//! A new kind of state implements [`host::StateMachine`], and decides when its hosts are created and run. `groups` is
+//! A new kind of state implements `host::StateMachine`, and decides when its hosts are created and run. `groups` is
 //! the shorter example.
 
 #![forbid(unsafe_code)]

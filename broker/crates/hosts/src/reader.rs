@@ -43,7 +43,7 @@ pub enum Found {
     /// Whole entries, each with one item in `notes`. If the entries skip any offsets at or after `from`, compaction has
     /// removed those offsets.
     Entries { from: Offset, bytes: Vec<u8>, notes: Vec<EntryNote> },
-    /// The result of [`Reader::start_extent`]. It has no bytes if the read failed.
+    /// The result of `Reader::start_extent`. It has no bytes if the read failed.
     Extent { from: Offset, extent: Extent },
     /// No replica can read these offsets.
     Lost(Range<Offset>),

@@ -202,17 +202,17 @@ impl Lanes {
         self.read_ahead_loan.on_step_end(cx, &mut self.list);
     }
 
-    /// See [`ReadAheadLoan::on_cold_fetch`].
+    /// See `ReadAheadLoan::on_cold_fetch`.
     pub fn on_cold_fetch(&mut self, cx: &mut Cx<'_>, fetched_bytes: usize) {
         self.read_ahead_loan.on_cold_fetch(cx, &mut self.list, fetched_bytes);
     }
 
-    /// See [`ReadAheadLoan::make_room`].
+    /// See `ReadAheadLoan::make_room`.
     pub fn make_room_for_read_ahead(&mut self, cx: &mut Cx<'_>, source: ColdSource) {
         self.read_ahead_loan.make_room(cx, &mut self.list, source);
     }
 
-    /// See [`ReadAheadLoan::read_ahead_room`].
+    /// See `ReadAheadLoan::read_ahead_room`.
     pub fn read_ahead_room(&self, cx: &Cx<'_>) -> usize {
         ReadAheadLoan::read_ahead_room(cx, &self.list)
     }
@@ -345,7 +345,7 @@ impl Lanes {
         });
     }
 
-    /// See [`DiskDelays::take_sample`].
+    /// See `DiskDelays::take_sample`.
     pub fn take_disk_delay(&mut self) -> Option<Nanos> {
         self.disk_delays.take_sample()
     }

@@ -31,7 +31,7 @@ use crate::session::{Session, Wait};
 /// A connection's Produce requests, excluding their batches, may hold an eighth of the budget, but at least this much.
 const PRODUCES_BYTES_MIN: usize = 4 << 20;
 
-/// A batch for `dispatch`. Once `dispatch` has accepted the batch, the caller must call [`KafkaReader::consume_batch`].
+/// A batch for `dispatch`. Once `dispatch` has accepted the batch, the caller must call `KafkaReader::consume_batch`.
 pub struct KafkaBatch {
     pub caller: Caller,
     pub request: Request,

@@ -32,7 +32,7 @@ pub struct ReceivedEntries {
     pub from: BrokerId,
     pub epoch: Epoch,
     pub append: Append,
-    /// The entries. While they are in an [`Inbox`], they own a reference to their slot.
+    /// The entries. While they are in an `Inbox`, they own a reference to their slot.
     pub piece: Piece,
 }
 

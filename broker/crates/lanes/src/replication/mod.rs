@@ -1,6 +1,6 @@
 //! Replicated lanes on this shard.
 //!
-//! Each replicated lane has a [`ReplicaContext`] alongside its log. The context contains the
+//! Each replicated lane has a `ReplicaContext` alongside its log. The context contains the
 //! [`Replica`](corelog_replica::Replica) that makes the decisions, the vote file, and the work that is waiting for the
 //! log. The steps of a single lane are methods of `Lane` in the files of this folder. These methods may send messages,
 //! but know nothing else about the shard:

@@ -26,7 +26,7 @@ pub enum VoteEvent {
     None,
     /// The vote was read, or written into a new file.
     Loaded { vote: Vote },
-    /// The vote given to [`VoteFile::store`] is durable.
+    /// The vote given to `VoteFile::store` is durable.
     Stored { vote: Vote },
     /// There is no vote file.
     Missing,
