@@ -16,6 +16,14 @@ pub struct DeadLetter<'a> {
     pub rejection: Rejection,
 }
 
+/// How much of a record its dead letter has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Copied {
+    Whole,
+    /// The dead letter only identifies the record, so the original has to stay in its topic.
+    Reference,
+}
+
 impl DeadLetter<'_> {
     /// Builds a single-record batch. A copy larger than `plain_bytes_max` is compressed. If the compressed copy still
     /// exceeds `bytes_max`, the contents are dropped and the dead letter only identifies the original record. The same
@@ -27,7 +35,7 @@ impl DeadLetter<'_> {
         partition: u32,
         plain_bytes_max: usize,
         bytes_max: usize,
-    ) -> Vec<u8> {
+    ) -> (Vec<u8>, Copied) {
         let Self { queue, record, reason, rejection } = *self;
         let origin = format!("{topic}/{queue}/{partition}/{}", record.offset);
         let deliveries = rejection.deliveries().to_string();
@@ -58,11 +66,11 @@ impl DeadLetter<'_> {
                 batch = pack_batch(Compression::Zstd, batch);
             }
             if batch.len() <= bytes_max {
-                return batch;
+                return (batch, Copied::Whole);
             }
         }
 
-        build(None, None, &added).expect("five short headers fit a batch")
+        (build(None, None, &added).expect("five short headers fit a batch"), Copied::Reference)
     }
 }
 
@@ -83,14 +91,16 @@ mod tests {
         for (value, bytes_max, fits) in cases {
             let record = QueueRecord { value: Some(value), ..QueueRecord::default() };
             let rejection = Rejection::Delivered { deliveries: 2 };
-            let batch = DeadLetter { queue: "q", record: &record, reason: "bad", rejection }.batch(
-                "t",
-                TopicId(1),
-                3,
-                5_000,
-                bytes_max,
-            );
+            let (batch, copied) =
+                DeadLetter { queue: "q", record: &record, reason: "bad", rejection }.batch(
+                    "t",
+                    TopicId(1),
+                    3,
+                    5_000,
+                    bytes_max,
+                );
             assert!(batch.len() <= bytes_max);
+            assert_eq!(copied == Copied::Whole, fits);
             let plain = unpack_batch(&batch).unwrap();
             let copy = BatchView::parse(&plain).unwrap().records().next().unwrap().unwrap();
             assert_eq!(copy.value, record.value.as_deref().filter(|_| fits));

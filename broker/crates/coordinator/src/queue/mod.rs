@@ -63,7 +63,7 @@ use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_protocol::jumps::Jumps;
 use corelog_protocol::message::queue_headers::ONLY_QUEUE;
 use corelog_protocol::message::{EditAction, QueueHeader, QueueRecord, QueueSettings};
-pub use dead_letter::DeadLetter;
+pub use dead_letter::{Copied, DeadLetter};
 pub use deleted::DeletedQueues;
 pub use delivery::{Fetcher, Grant, Refused};
 use due::{Clock, Rank};
@@ -434,7 +434,7 @@ impl Queue {
     pub fn finish_rejections(
         &mut self,
         cx: &mut Context<'_>,
-        mut append: impl FnMut(DeadLetter<'_>) -> bool,
+        mut append: impl FnMut(DeadLetter<'_>) -> Option<Copied>,
     ) {
         let needs_copy =
             !self.settings().dead_letter_topic.is_empty() && !is_planted(Bug::DeadLetterDropped);
@@ -451,14 +451,14 @@ impl Queue {
                 reason,
                 rejection,
             });
-            if needs_copy && !letter.is_some_and(&mut append) {
-                break;
-            }
-            self.failed.pop(offset);
-            let ranges = match rejection {
-                Rejection::Delivered { .. } => &mut rejected,
-                Rejection::Oversized => &mut oversized,
+            let copied =
+                if needs_copy { letter.and_then(&mut append) } else { Some(Copied::Whole) };
+            let ranges = match (copied, rejection) {
+                (None, _) => break,
+                (Some(Copied::Whole), Rejection::Delivered { .. }) => &mut rejected,
+                (Some(Copied::Reference), _) | (_, Rejection::Oversized) => &mut oversized,
             };
+            self.failed.pop(offset);
             push_range(ranges, offset..offset.next());
         }
         self.finish(cx, Outcome::Rejected, &rejected);

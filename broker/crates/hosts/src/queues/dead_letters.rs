@@ -211,17 +211,17 @@ impl DeadLetters {
         let mut bytes = 0;
         queue.finish_rejections(context, |letter| {
             // A queue without a dead-letter topic produces no dead letters, and never gets here.
-            let Some(target) = target else { return false };
+            let target = target?;
             // Committing these dead letters triggers the run that writes the next ones.
             if bytes >= RECEIVE_BYTES
                 || !appender.is_ready(lane)
                 || lane.is_closed_for_move(cx.view, target)
             {
-                return false;
+                return None;
             }
             // The dead letter may exceed the size limit for two reasons. The job may have filled a whole batch, or the
             // job's topic may allow larger batches than the dead-letter topic does.
-            let batch = letter.batch(
+            let (batch, copied) = letter.batch(
                 &source.name,
                 source.id,
                 index,
@@ -229,10 +229,9 @@ impl DeadLetters {
                 storable_bytes_max(cx.config),
             );
             bytes += batch.len();
-            let is_appended =
-                appender.append(cx, lane, target, Contents::Records, 1, &batch).is_some();
-            cx.counters.queue_dead_letters += u64::from(is_appended);
-            is_appended
+            appender.append(cx, lane, target, Contents::Records, 1, &batch)?;
+            cx.counters.queue_dead_letters += 1;
+            Some(copied)
         });
     }
 

@@ -116,7 +116,9 @@ impl Rig {
     fn step(&mut self) -> bool {
         let cx = &mut self.world.cx();
         self.queue.refresh(cx, WORKERS);
-        self.queue.finish_rejections(cx, |letter| self.dead_letters.insert(letter.record.offset.0));
+        self.queue.finish_rejections(cx, |letter| {
+            self.dead_letters.insert(letter.record.offset.0).then_some(Copied::Whole)
+        });
         let Some(WantedRead { from, .. }) = self.queue.next_read(cx, true) else {
             return false;
         };

@@ -17,8 +17,9 @@ fn oversized_record_gets_a_dead_letter_with_its_origin_across_a_failover() {
 
     let mut bytes = Vec::new();
     rig.queue.finish_rejections(&mut rig.world.cx(), |letter| {
-        bytes = letter.batch("t", corelog_protocol::ids::TopicId(1), 3, 5_000, 5_000);
-        true
+        let copied;
+        (bytes, copied) = letter.batch("t", corelog_protocol::ids::TopicId(1), 3, 5_000, 5_000);
+        Some(copied)
     });
     let record = BatchView::parse(&bytes).unwrap().records().next().unwrap().unwrap();
     let letter = copy(Offset(0), &record);
@@ -26,6 +27,21 @@ fn oversized_record_gets_a_dead_letter_with_its_origin_across_a_failover() {
     assert_eq!(letter.header(TRUNCATED), Some("true"));
     assert!(letter.header(REASON).unwrap().starts_with("too large for a queue"));
     assert_eq!((rig.status().rejecting, rig.status().unreadable), (0, 1));
+}
+
+#[test]
+fn rejected_record_whose_dead_letter_is_truncated_is_not_removed() {
+    let mut rig =
+        Rig::new(QueueSettings { dead_letter_topic: "t.dead".into(), ..Default::default() });
+    rig.send(&[(None, 0)]);
+    let held = rig.fetch(Fetcher::default(), 1);
+    rig.ack(0, held.id, AckAction::Reject);
+
+    rig.queue.finish_rejections(&mut rig.world.cx(), |_| Some(Copied::Reference));
+    rig.commit();
+    assert_eq!((rig.status().rejecting, rig.status().unreadable), (0, 1));
+    let start = Removal::default().advance_log_start(&rig.world.cx(), [&rig.queue].into_iter());
+    assert_eq!(start.unwrap_or_default(), Offset(0));
 }
 
 #[test]
