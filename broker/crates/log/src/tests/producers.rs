@@ -189,6 +189,20 @@ fn follower_forgets_the_producers_that_its_leader_forgets_whatever_its_own_bound
 }
 
 #[test]
+fn new_leader_with_a_smaller_table_keeps_the_producers_that_may_still_retry() {
+    for (pause_ms, known_count) in [(0, 8), (6 * 60_000, 2)] {
+        let mut lead = leader_of(LogConfig { producers_max: 50, ..replica() }, 1);
+        let mut rig = follower_of(LogConfig { producers_max: 2, ..replica() });
+        (1..=8).for_each(|producer| produce(&mut lead, P, producer, 0, 10));
+        follow(&mut rig, &mut lead, 1 << 20);
+
+        rig.pass(pause_ms);
+        rig.call(|log, io| log.begin_epoch(io, corelog_protocol::ids::Epoch(2))).unwrap();
+        assert_eq!((1..=8).filter(|id| is_known(&rig, P, *id, 0, 10)).count(), known_count);
+    }
+}
+
+#[test]
 fn retry_of_a_user_finds_the_batch_that_was_stored_without_an_owner() {
     let mut rig = Rig::fresh();
     produce(&mut rig, P, 1, 0, 100);

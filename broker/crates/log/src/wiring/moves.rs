@@ -3,6 +3,8 @@
 //! The target lane stores the partition's batches like any others, at their old offsets and with their old append times.
 //! One handover entry then brings the state that deduplicates the producers' retries.
 
+use corelog_base::account::Account;
+use corelog_base::io::time::Now;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Offset, PartitionId};
 
@@ -119,6 +121,20 @@ impl Log {
         let appended = self.appender().append_entry(io, entry)?;
         self.starts.announce_log_starts(&mut self.partitions, appended.lsn, starts);
         Ok(())
+    }
+
+    /// Whether the producer table can take over these entries without evicting any that a retry within `retry_ms`
+    /// needs.
+    pub fn admit_handover(&mut self, now: Now, handover: &Handover, retry_ms: i64) -> bool {
+        let Some(image) = handover.decode_image() else { return true };
+        let time = self.tail.read_clock(now);
+        let pairs = || image.producers.pairs().flatten();
+        let needed = pairs().filter(|pair| {
+            !pair.producer.is_evictable()
+                && time.saturating_sub(pair.latest().append_time) < retry_ms
+        });
+        needed.count() <= self.producers.counts().remembered_max
+            && self.admit_producers(now, &Account::Unknown, pairs().count(), retry_ms)
     }
 
     /// Appends another lane's [`Self::handover`]. Like a checkpoint, the entry is exempt from the size limit.

@@ -280,7 +280,9 @@ impl Appender<'_> {
         io: &mut Io<'_>,
         before: Epoch,
     ) -> Result<Appended, AppendError> {
-        let producers_max = self.common.config.producers_max as u32;
+        let time = self.tail.read_clock(io.now);
+        let producers_max =
+            self.producers.count_max_for(self.common.config.producers_max, time) as u32;
         let body = epoch_start::encode(producers_max, before);
         self.partitions.forget_ages();
 

@@ -37,6 +37,12 @@ const TARGET_FULL: Refusal = Refusal::new(
     "the disks of the target lane are full: free some space and resume the move, or cancel it",
 );
 
+const TARGET_CROWDED: Refusal = Refusal::new(
+    ErrorCode::LimitReached,
+    "the target lane's producer table is full of Kafka producers that have written in the last five minutes: resume \
+     the move later, or cancel it",
+);
+
 #[derive(Debug)]
 pub(super) struct Import {
     id: u64,
@@ -114,6 +120,11 @@ impl Import {
         }
         if own_batch::is_full(lane) {
             return Err(TARGET_FULL);
+        }
+        let retry_ms = cx.config.producer_retry_ms;
+        if trailer.is_some_and(|it| !lane.log_mut().admit_handover(cx.now, &it.handover, retry_ms))
+        {
+            return Err(TARGET_CROWDED);
         }
         if own_batch::must_wait(lane) {
             return Ok(None);

@@ -33,16 +33,29 @@ impl Producers {
         let limit = self.hard_limit(writer).saturating_sub(held).max(self.count_max);
         let missing = count.saturating_sub(limit.saturating_sub(self.len()));
 
+        // `make_room` takes the idle entries first, and then the marked ones.
         let cutoff = self.clock_at(time).saturating_sub(retry_ms);
-        let is_admitted =
-            self.by_age.oldest_first().take(missing).all(|at| self.slots[at].time <= cutoff) || {
-                let displaced = self.by_age.owners().displaced_by(writer);
-                self.evictable_of(&displaced, missing, transactions).count() == missing
-            };
+        let is_idle = |at: &u32| self.slots[*at].time <= cutoff;
+        let idle_count = self.by_age.oldest_first().take(missing).take_while(is_idle).count();
+        let is_admitted = idle_count == missing.min(self.len()) || {
+            let displaced = self.by_age.owners().displaced_by(writer);
+            let marked = self.evictable_of(&displaced, missing, transactions);
+            idle_count + marked.filter(|at| !is_idle(at)).count() >= missing
+        };
         if !is_admitted {
             (self.last_full, self.crowded_owner) = (Some(time), writer.clone());
         }
         is_admitted
+    }
+
+    /// The size limit for a leader that would like `wanted`. The table keeps its present limit if the lower one would
+    /// evict an entry that a retry may still need. This replica has coped with that limit as a follower.
+    pub(crate) fn count_max_for(&self, wanted: usize, time: i64) -> usize {
+        let cutoff = self.clock_at(time).saturating_sub(PRODUCER_RETRY_MS);
+        let is_needed =
+            |at: u32| self.slots[at].time > cutoff && !self.slots[at].pair.producer.is_evictable();
+        let evicts_needed = self.len() > wanted && self.by_age.oldest_first().any(is_needed);
+        if evicts_needed { self.count_max.max(wanted) } else { wanted }
     }
 
     /// Evicts from a full table, so that `writer` can add a new producer entry.
@@ -57,8 +70,8 @@ impl Producers {
             }
         }
 
-        // Always enforce the limit, even if that evicts a recent entry or one with an open transaction. A handover, for
-        // example, cannot wait for room.
+        // Always enforce the limit, even if that evicts a recent entry or one with an open transaction. A follower,
+        // for example, cannot wait for room.
         let limit = self.hard_limit(writer);
         if self.len() >= limit {
             self.evict_first(self.len(), transactions, |table| table.by_age.oldest());

@@ -431,3 +431,26 @@ fn canceled_copy_and_former_lane_are_erased() {
         scene.assert_settled(partition, &["a secret"]);
     }
 }
+
+#[test]
+fn switch_is_refused_while_it_would_evict_a_producer_that_may_still_retry() {
+    let mut scene =
+        Scene::with(TopicSettings::unlimited(3), |config| config.log.segment_bytes = 64 << 10);
+    let moving = scene.partitions[1];
+    let staying = *scene.partitions.iter().find(|it| scene.lane_of(**it) == TARGET).unwrap();
+    scene.produce_batch(moving, &idempotent_batch(0, "moves")).unwrap();
+    let mut write_as = |id| {
+        let mut builder = builder_of(&["stays"]);
+        builder.set_producer(ProducerId(id), 0, 0);
+        scene.produce_batch(staying, builder.finish())
+    };
+    assert!((100..5_000).any(|id| write_as(id).is_err()), "the table is full");
+
+    let running = scene.start_move();
+    scene.seal(running, 1);
+    let chunk = scene.export(running, 1).chunk;
+    assert_eq!(scene.import(running, chunk).err(), Some(ErrorCode::LimitReached));
+
+    scene.pass(Nanos::from_secs(310));
+    scene.finish_move(running, 2);
+}
