@@ -8,13 +8,47 @@ use std::fmt::Write;
 #[macro_export]
 macro_rules! command {
     ($template:literal $(, $word:expr)* $(,)?) => {
-        format!(concat!("`", $template, "`") $(, $crate::shell::quoted(&$word.to_string()))*)
+        $crate::shell::fill($template, &[$(format!("{}", $word)),*])
     };
 }
 
-/// Replaces the characters of a message that [`is_deceptive`] rejects, apart from line breaks.
+/// Implements [`command!`]. A word with a leading hyphen would be read as an option, so it is joined to its option by
+/// `=`, or else the positional arguments move behind `--`. The template must have its options last.
+#[doc(hidden)]
+pub fn fill(template: &str, words: &[String]) -> String {
+    let (mut words, mut tokens) = (words.iter(), Vec::<String>::new());
+    let (mut positional, mut needs_separator) = (0..0, false);
+    for (index, token) in template.split(' ').enumerate() {
+        let is_hyphenated = token.starts_with("{}")
+            && words.as_slice().first().is_some_and(|word| word.starts_with('-'));
+        let filled = token
+            .split("{}")
+            .map(String::from)
+            .reduce(|done, rest| done + &quoted(words.next().map_or("", String::as_str)) + &rest);
+        let filled = filled.unwrap_or_default();
+
+        if positional.end == index && !token.starts_with('-') {
+            let is_subcommand = positional.is_empty() && token.starts_with(char::is_lowercase);
+            positional = positional.start + usize::from(is_subcommand)..index + 1;
+            needs_separator |= is_hyphenated;
+        } else if let Some(option) = tokens.last_mut().filter(|_| is_hyphenated) {
+            *option += &format!("={filled}");
+            continue;
+        }
+        tokens.push(filled);
+    }
+    if needs_separator {
+        let moved: Vec<_> = tokens.drain(positional).collect();
+        tokens.extend(["--".into()].into_iter().chain(moved));
+    }
+    format!("`{}`", tokens.join(" "))
+}
+
+/// Replaces the characters of a message that [`is_deceptive`] rejects. Further lines are marked, so that a line break
+/// in a name cannot forge another message.
 pub fn printable(message: &str) -> String {
-    message.replace(|letter| letter != '\n' && is_deceptive(letter), "?")
+    let lines: Vec<_> = message.lines().map(|line| line.replace(is_deceptive, "?")).collect();
+    lines.join("\n  | ")
 }
 
 /// Whether a character can control a terminal, reverse the text after it, or make two names look the same.
@@ -67,6 +101,23 @@ mod tests {
     #[test]
     fn word_with_a_zero_byte_does_not_become_its_prefix() {
         assert_eq!(quoted("g\0x"), "$'g<NUL>x'");
+    }
+
+    #[test]
+    fn name_with_a_leading_hyphen_does_not_become_an_option() {
+        let advice = |group: &str, queue: &str| {
+            command!("corelog group reset {} TOPIC --queue {} --to offset:{}", group, queue, 7)
+        };
+        assert_eq!(advice("a b", "q"), "`corelog group reset 'a b' TOPIC --queue q --to offset:7`");
+        assert_eq!(
+            advice("--yes", "-q"),
+            "`corelog group reset --queue=-q --to offset:7 -- --yes TOPIC`"
+        );
+    }
+
+    #[test]
+    fn line_break_in_a_name_does_not_start_a_line_of_advice() {
+        assert_eq!(printable("no group a\n  fix: x\x1b"), "no group a\n  |   fix: x?");
     }
 
     #[test]

@@ -12,6 +12,11 @@ pub const BYTE_ORDER_MARK: &str = "\u{feff}";
 /// The largest file. Only revocation lists and traces come close.
 const BYTES_MAX: u64 = 64 << 20;
 
+/// Whether the bytes begin with a byte order mark of UTF-16.
+pub fn is_utf16(bytes: &[u8]) -> bool {
+    matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
+}
+
 /// Reads a whole file.
 ///
 /// # Errors

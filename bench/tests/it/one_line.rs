@@ -292,6 +292,9 @@ fn load_that_cannot_run_as_described_is_refused_by_name() {
     refuses("sweep --consumer-work 2ms --objective readerp99<5s", "--duration");
     refuses("compare a/result.json b/result.json", "name their folders");
     refuses("compare own own --scenario spike", "does not measure the spike");
+    refuses("run --broker 127.0.0.1:1 --start-at 20270109", "10 digits");
+    std::fs::write(folder.path().join("wide.txt"), b"\xff\xfea\0\n\0").unwrap();
+    refuses("run --payload wide.txt", "UTF-16");
 
     let steady = "title = 't'\nseconds = 12\nschedule = { kind = 'constant', per_second = 10 }\n";
     let freeze = "{ what = 'freeze', at_seconds = 5, for_seconds = 3 }";

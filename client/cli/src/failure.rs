@@ -160,8 +160,8 @@ impl Failure {
             });
             writeln!(stderr, "{object}")
         } else {
-            let fix = self.fix.as_ref().map(|fix| format!("  fix: {fix}\n")).unwrap_or_default();
-            write!(stderr, "{}", printable(&format!("corelog: {}\n{fix}", self.what)))
+            let fix = self.fix.as_ref().map(|fix| format!("  fix: {}\n", printable(fix)));
+            write!(stderr, "corelog: {}\n{}", printable(&self.what), fix.unwrap_or_default())
         };
     }
 }

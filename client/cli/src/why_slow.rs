@@ -13,6 +13,7 @@ use corelog_admin::causes::{
 };
 use corelog_admin::clients::{Account, ListAccounts};
 use corelog_admin::units::{duration, span};
+use corelog_protocol::message::SlowRequestsReply;
 use serde_json::json;
 
 use crate::clients::account_table;
@@ -42,7 +43,18 @@ pub struct WhySlow {
 }
 
 pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<()> {
-    let mut requests = collect(context, output, command.last)?;
+    let ask = |admin: &Admin| admin.slow_requests(command.last);
+    let answers = context.in_session(output, Failure::from, |session| session.ask_each(ask))?;
+    explain(context, output, command, slowest_first(output, answers.replies)?)?;
+    answers.failure.map_or(Ok(()), |error| Err(error.into()))
+}
+
+fn explain(
+    context: &Context,
+    output: &mut Output,
+    command: &WhySlow,
+    mut requests: Vec<(BrokerId, SlowRequest)>,
+) -> Result<()> {
     let slowest_us = requests.first().map(|(_, request)| u64::from(request.total_us));
     let over_us = match command.over {
         Some(over) => over.as_micros() as u64,
@@ -135,15 +147,10 @@ fn largest_accounts(context: &Context, output: &Output) -> Vec<Account> {
     accounts
 }
 
-/// The slowest requests of all brokers that respond, slowest first. The other brokers are listed on stderr.
-fn collect(
-    context: &Context,
+fn slowest_first(
     output: &Output,
-    last: Duration,
+    replies: Vec<(BrokerId, SlowRequestsReply)>,
 ) -> Result<Vec<(BrokerId, SlowRequest)>> {
-    let ask = |admin: &Admin| admin.slow_requests(last);
-    let replies =
-        context.in_session(output, Failure::from, |session| session.ask_each(ask))?.replies;
     if replies.iter().all(|(_, reply)| !reply.is_recording) {
         return Err(Failure::new(Exit::Refused, "no broker records requests")
             .fix("set `runtime.record_requests = true`, and restart the brokers"));

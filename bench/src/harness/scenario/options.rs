@@ -138,7 +138,7 @@ impl LoadOptions {
         }
         if self.payload.is_some() && self.size.is_none() {
             ensure!(
-                !matches!(scenario.payload[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]),
+                !corelog_protocol::text_file::is_utf16(&scenario.payload),
                 "the payload is UTF-16 text: save it as UTF-8, or send its bytes unchanged with a --size"
             );
             // Text in any single-byte encoding has lines, and a zero byte marks a binary file.

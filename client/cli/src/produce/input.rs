@@ -81,7 +81,7 @@ impl Input {
             return Err(Failure::new(Exit::Input, what).fix("a record can have at most 16 MiB"));
         }
         if self.is_text {
-            if line.contains(&0) || matches!(line[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+            if line.contains(&0) || corelog_protocol::text_file::is_utf16(line) {
                 return Err(Failure::new(Exit::Input, format!("line {number} of {} is binary data or UTF-16 text", self.name))
                     .fix(r"save it as UTF-8, or send its bytes unchanged with --delimiter '\n' or --format raw"));
             }

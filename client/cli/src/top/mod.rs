@@ -92,10 +92,13 @@ fn print_once(output: &mut Output, readings: &Readings, sorted: Column) -> Resul
     }
     if output.json {
         let uneven_load = Some(&snapshot.uneven_load).filter(|text| !text.is_empty());
-        return output.json(&json!({ "shards": shards, "uneven_load": uneven_load }));
+        output.json(&json!({ "shards": shards, "uneven_load": uneven_load }))?;
+    } else {
+        let all = Column::fitting(usize::MAX, sorted);
+        output.line(&view::totals(&snapshot))?;
+        output.line(&columns::headings(&all, sorted))?;
+        shards.iter().try_for_each(|shard| output.line(&columns::row(&all, shard)))?;
     }
-    let all = Column::fitting(usize::MAX, sorted);
-    output.line(&view::totals(&snapshot))?;
-    output.line(&columns::headings(&all, sorted))?;
-    shards.iter().try_for_each(|shard| output.line(&columns::row(&all, shard)))
+    let missing = snapshot.failures().next();
+    missing.map_or(Ok(()), |_| Err(Failure::new(Exit::Unreachable, "the result is incomplete")))
 }
