@@ -19,9 +19,17 @@ const RANGE_NOT_SATISFIABLE: u16 = 416;
 /// The last place in which the library looks for credentials.
 const INSTANCE_SERVICE: &str = "//169.254.169.254/";
 
+fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    successors(Some(error as &dyn Error), |&error| error.source())
+}
+
+/// Whether an HTTP request has failed as a whole. The library has then retried it, if that could help.
+pub fn is_failed_request(error: &object_store::Error) -> bool {
+    causes(error).any(|cause| cause.is::<RetryError>())
+}
+
 pub fn translate(name: &str, error: &object_store::Error) -> BucketError {
-    let chain = || successors(Some(error as &dyn Error), |&error| error.source());
-    let request = chain().find_map(|error| error.downcast_ref::<RetryError>());
+    let request = causes(error).find_map(|error| error.downcast_ref::<RetryError>());
     let status = request.and_then(RetryError::status);
     let code = request.and_then(RetryError::body).and_then(code_in);
 
@@ -48,7 +56,7 @@ pub fn translate(name: &str, error: &object_store::Error) -> BucketError {
     let mut cause = match (status, code) {
         (Some(status), Some(code)) => format!("the store returned {status}, {code}"),
         (Some(status), None) => format!("the store returned {status}"),
-        (None, _) => without_urls(&chain().last().unwrap_or(error).to_string()),
+        (None, _) => without_urls(&causes(error).last().unwrap_or(error).to_string()),
     };
     if request.is_some_and(|request| request.to_string().contains(INSTANCE_SERVICE)) {
         cause =

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_base::io::bucket::{
-    Answer, BucketDone, BucketError, BucketErrorKind, BucketRequest, BucketResult, ListedObject,
+    BucketDone, BucketError, BucketErrorKind, BucketRequest, BucketResult, ListedObject,
     OBJECT_BYTES_MAX,
 };
+use corelog_protocol::text_file;
 use futures_util::{StreamExt, stream};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
@@ -25,7 +26,7 @@ use object_store::{
 };
 
 use crate::directory;
-use crate::failure::{too_short, translate};
+use crate::failure::{is_failed_request, too_short, translate};
 use crate::location::{Location, Service};
 use crate::stalls::Patience;
 
@@ -82,16 +83,7 @@ impl Store {
                 self.get(&name, range).await.map(BucketDone::Read)
             }
             BucketRequest::List { folder, page } => self.list(&folder, page).await,
-            BucketRequest::Delete { names } => {
-                let mut result = self.delete(&names).await;
-                for _ in 1..DELETIONS_MAX {
-                    if result.as_ref().is_err_and(|error| error.answer == Answer::Final) {
-                        tokio::time::sleep(RETRIES.backoff.max_backoff).await;
-                        result = self.delete(&names).await;
-                    }
-                }
-                result.map(|()| BucketDone::Done)
-            }
+            BucketRequest::Delete { names } => self.delete(&names).await.map(|()| BucketDone::Done),
         }
     }
 
@@ -196,11 +188,17 @@ impl Store {
         let keys = names.iter().map(|name| self.key(name)).collect::<Result<Vec<_>, _>>()?;
         self.in_directory(first, directory::check_mounted).await?;
 
-        let mut results = self.objects.delete_stream(stream::iter(keys).map(Ok).boxed());
-        while let Some(result) = results.next().await {
-            match result.map_err(|error| translate(first, &error)) {
-                Err(error) if error.kind != BucketErrorKind::Missing => return Err(error),
-                _ => {}
+        for attempt in 1.. {
+            let results = self.objects.delete_stream(stream::iter(keys.clone()).map(Ok).boxed());
+            let mut errors =
+                results.filter_map(async |result| result.err()).collect::<Vec<_>>().await;
+            errors.retain(|error| translate(first, error).kind != BucketErrorKind::Missing);
+            match errors.first() {
+                None => break,
+                Some(error) if attempt < DELETIONS_MAX && !is_failed_request(error) => {
+                    tokio::time::sleep(RETRIES.backoff.max_backoff).await;
+                }
+                Some(error) => return Err(translate(first, error)),
             }
         }
 
@@ -242,8 +240,9 @@ fn connect(service: &Service) -> object_store::Result<Connection> {
 
     Ok(match service {
         Service::S3(name) => {
-            let builder = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(RETRIES);
-            let mut builder = trim_variables(builder, "AWS_", AmazonS3Builder::with_config);
+            let builder = AmazonS3Builder::new().with_bucket_name(name).with_retry(RETRIES);
+            let mut builder =
+                variables("AWS_").fold(builder, |it, (key, value)| it.with_config(key, value));
             if builder.get_config_value(&AmazonS3ConfigKey::Checksum).is_none() {
                 builder = builder.with_checksum_algorithm(Checksum::SHA256);
             }
@@ -263,9 +262,15 @@ fn connect(service: &Service) -> object_store::Result<Connection> {
             paged(builder.with_http_connector(Patience::DEFAULT).build()?)
         }
         Service::Google(name) => {
-            let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(name);
-            let mut builder =
-                trim_variables(builder, "GOOGLE_", GoogleCloudStorageBuilder::with_config);
+            let mut builder = GoogleCloudStorageBuilder::new().with_bucket_name(name);
+            for (key, value) in variables("GOOGLE_") {
+                builder = match key {
+                    GoogleConfigKey::ServiceAccount => {
+                        builder.with_service_account_key(read_key_file(&value)?)
+                    }
+                    key => builder.with_config(key, value),
+                };
+            }
             let idle_timeout = GoogleConfigKey::Client(ClientConfigKey::PoolIdleTimeout);
             if builder.get_config_value(&idle_timeout).is_none() {
                 builder = builder.with_config(idle_timeout, IDLE_TIMEOUT);
@@ -274,7 +279,8 @@ fn connect(service: &Service) -> object_store::Result<Connection> {
         }
         Service::Azure(name) => {
             let builder = MicrosoftAzureBuilder::from_env().with_container_name(name);
-            let mut builder = trim_variables(builder, "AZURE_", MicrosoftAzureBuilder::with_config);
+            let mut builder =
+                variables("AZURE_").fold(builder, |it, (key, value)| it.with_config(key, value));
             let idle_timeout = AzureConfigKey::Client(ClientConfigKey::PoolIdleTimeout);
             if builder.get_config_value(&idle_timeout).is_none() {
                 builder = builder.with_config(idle_timeout, IDLE_TIMEOUT);
@@ -285,15 +291,19 @@ fn connect(service: &Service) -> object_store::Result<Connection> {
     })
 }
 
-/// Sets those variables again whose values have white space around them. A secret from a file often ends in a newline.
-fn trim_variables<B, K: FromStr>(builder: B, prefix: &str, set: fn(B, K, String) -> B) -> B {
-    let padded = std::env::vars_os().filter_map(|(name, value)| {
-        let (name, value) =
-            (name.to_str().filter(|name| name.starts_with(prefix))?, value.to_str()?);
-        let key = name.to_lowercase().parse().ok().filter(|_| value.trim() != value)?;
-        Some((key, value.trim().to_owned()))
-    });
-    padded.fold(builder, |builder, (key, value)| set(builder, key, value))
+/// The library's settings in the environment. They are trimmed, because a secret from a file often ends in a newline.
+fn variables<K: FromStr>(prefix: &str) -> impl Iterator<Item = (K, String)> {
+    std::env::vars_os().filter_map(move |(name, value)| {
+        let name = name.to_str().filter(|name| name.starts_with(prefix))?;
+        Some((name.to_lowercase().parse().ok()?, value.to_str()?.trim().to_owned()))
+    })
+}
+
+fn read_key_file(path: &str) -> object_store::Result<String> {
+    text_file::read(path).map_err(|error| object_store::Error::Generic {
+        store: "GCS",
+        source: format!("cannot read the key file {path}: {error}").into(),
+    })
 }
 
 /// Converts the error of a request that does not need an existing object, such as a put or a listing. For such a

@@ -7,11 +7,16 @@ use corelog_object_store::Worker;
 use corelog_testkit::bucket::check_requests;
 
 #[test]
-fn each_cloud_obeys_all_requests_although_it_pages_and_throttles() {
+fn all_requests_work_on_each_cloud_despite_paging_and_throttling() {
     let endpoint = server::start();
     let from_file = endpoint.clone() + "\n";
+    let key_file = tempfile::NamedTempFile::new().unwrap();
+    let key =
+        r#"{"private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": true}"#;
+    std::fs::write(&key_file, format!("\u{feff}{key}\r\n")).unwrap();
     for (name, value) in [
-        ("AWS_ENDPOINT", &*endpoint),
+        ("GOOGLE_SERVICE_ACCOUNT", key_file.path().to_str().unwrap()),
+        ("AWS_ENDPOINT", &endpoint),
         ("AWS_ENDPOINT_URL_S3", &endpoint),
         ("AWS_SKIP_SIGNATURE", "true\n"),
         ("GOOGLE_BASE_URL", &from_file),
@@ -31,6 +36,12 @@ fn each_cloud_obeys_all_requests_although_it_pages_and_throttles() {
     for url in ["s3://amazon/cluster", "gs://google/cluster", "az://azure/cluster"] {
         eprintln!("{url}");
         check_requests(|request| worker.execute_all([(url.into(), request)]).remove(0));
+    }
+
+    // The server refuses a second change to this object within a second, as GCS does.
+    for _ in 0..2 {
+        let request = BucketRequest::Put { name: server::BUSY_OBJECT.into(), parts: Vec::new() };
+        worker.execute_all([("gs://google/cluster".into(), request)]).remove(0).unwrap();
     }
 
     // None of these may look like the end of a listing, or go on forever.

@@ -19,6 +19,8 @@ enum Cloud {
     Azure,
 }
 
+pub const BUSY_OBJECT: &str = "busy";
+
 struct Request {
     method: String,
     /// The bucket's name, and then the object's.
@@ -40,6 +42,7 @@ struct Store {
     objects: BTreeMap<String, Vec<u8>>,
     request_count: usize,
     has_failed_a_deletion: bool,
+    busy_object_changed_at: Option<std::time::Instant>,
 }
 
 /// Starts the server, and returns its URL.
@@ -148,6 +151,12 @@ impl Store {
                 Cloud::Azure => error(409, "BlobAlreadyExists"),
                 Cloud::Amazon | Cloud::Google => error(412, "PreconditionFailed"),
             };
+        }
+        if request.path.ends_with(BUSY_OBJECT) {
+            if self.busy_object_changed_at.is_some_and(|at| at.elapsed().as_secs() < 1) {
+                return error(429, "TooManyRequests");
+            }
+            self.busy_object_changed_at = Some(std::time::Instant::now());
         }
         self.objects.insert(request.path, request.body);
         text(if cloud == Cloud::Azure { 201 } else { 200 }, String::new())
