@@ -82,7 +82,32 @@ struct Origin<'a> {
     is_earlier_topic: bool,
 }
 
+/// What one pass of a redrive does with a dead letter.
+#[derive(PartialEq, Eq)]
+enum Verdict {
+    Chosen,
+    NotChosen,
+    OfEarlierTopic,
+    /// The letter is left to the pass for this other name of the topic.
+    UnderOtherName(String),
+}
+
 impl Target<'_> {
+    fn judge(self, chosen: &DeadLetters, partition: u32, letter: &QueueRecord) -> Verdict {
+        match self.origin_of(letter) {
+            _ if !chosen.includes(partition, letter) => Verdict::NotChosen,
+            Some(origin) if origin.is_earlier_topic && !chosen.earlier_topics => {
+                Verdict::OfEarlierTopic
+            }
+            Some(origin) if origin.topic != self.origin => {
+                Verdict::UnderOtherName(origin.topic.into())
+            }
+            // Under a former name, the letters that are not the target's belong to the topic that has this name now.
+            None if self.origin != self.topic => Verdict::NotChosen,
+            _ => Verdict::Chosen,
+        }
+    }
+
     /// Returns `None` for a record that some other queue has written.
     fn origin_of(self, letter: &QueueRecord) -> Option<Origin<'_>> {
         let [topic, queue, partition, _] =
@@ -211,26 +236,9 @@ impl AsyncAdmin {
                 *bound = offsets.found.min(end);
             }
         }
-        let matches = |letter: &QueueRecord| {
-            in_time.contains(&letter.offset) && chosen.includes(partition, letter)
-        };
-        let is_left_out = |letter: &QueueRecord| {
-            !chosen.earlier_topics
-                && target.origin_of(letter).is_some_and(|origin| origin.is_earlier_topic)
-        };
-        let other_name = |letter: &QueueRecord| {
-            let origin = target.origin_of(letter).filter(|origin| origin.topic != target.origin);
-            origin.map(|origin| origin.topic.to_owned())
-        };
-        // Under a former name, the letters that are not the target's belong to the topic that has this name now.
-        let is_foreign = |letter: &QueueRecord| {
-            target.origin != target.topic && target.origin_of(letter).is_none()
-        };
-        let is_chosen = |letter: &QueueRecord| {
-            matches(letter)
-                && !is_left_out(letter)
-                && !is_foreign(letter)
-                && other_name(letter).is_none()
+        let verdict = |letter: &QueueRecord| match in_time.contains(&letter.offset) {
+            true => target.judge(chosen, partition, letter),
+            false => Verdict::NotChosen,
         };
         let mut other_names = BTreeSet::new();
         let (mut acks, mut records_max) = (Vec::new(), REDRIVE_RECORDS);
@@ -246,25 +254,29 @@ impl AsyncAdmin {
             let AdminReply::Queue(QueueReply::Fetch(reply)) = self.ask(request).await? else {
                 return Err(WRONG_KIND);
             };
-            let to_send: Vec<_> = reply.records.iter().filter(|letter| is_chosen(letter)).collect();
-            let (count, unsent) = self.send_back(&to_send, target).await?;
-            if target.origin == target.topic {
-                let selected = reply.records.iter().filter(|letter| matches(letter));
-                redriven.of_earlier_topics +=
-                    selected.clone().filter(|letter| is_left_out(letter)).count() as u64;
-                other_names.extend(selected.filter_map(other_name));
+            let mut to_send = Vec::new();
+            for letter in &reply.records {
+                match verdict(letter) {
+                    Verdict::Chosen => to_send.push(letter),
+                    // The first pass, under the topic's present name, has already noted these two kinds.
+                    _ if target.origin != target.topic => {}
+                    Verdict::OfEarlierTopic => redriven.of_earlier_topics += 1,
+                    Verdict::UnderOtherName(name) => _ = other_names.insert(name),
+                    Verdict::NotChosen => {}
+                }
             }
+            let (count, unsent) = self.send_back(&to_send, target).await?;
             redriven.count += count;
             redriven.too_large.extend(unsent.iter().map(|offset| (partition, *offset)));
             if !reply.more || reply.records.iter().any(|letter| letter.offset >= end) {
                 records_max = 0;
             }
             let ack = |record: &QueueRecord| {
-                let (action, time_ms) = match is_chosen(record) && !unsent.contains(&record.offset)
-                {
-                    true => (AckAction::Accept, 0),
-                    false => (AckAction::Release, NOT_CHOSEN_DELAY_MS),
-                };
+                let (action, time_ms) =
+                    match verdict(record) == Verdict::Chosen && !unsent.contains(&record.offset) {
+                        true => (AckAction::Accept, 0),
+                        false => (AckAction::Release, NOT_CHOSEN_DELAY_MS),
+                    };
                 QueueAck {
                     lease: reply.lease,
                     first: record.offset,
