@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use corelog_base::io::time::Nanos;
 use corelog_health::activity::{BOUNDS, FIRST_BOUND_US};
+use corelog_protocol::histogram::Histogram;
 use corelog_protocol::produce::StageTimes;
 
 /// Counter names, in the order of [`StageHistograms::each_counter`].
@@ -20,14 +21,14 @@ static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| {
 
 #[derive(Debug, Default)]
 pub struct StageHistograms {
-    stages: [Histogram; StageTimes::NAMES.len()],
-    total: Histogram,
+    stages: [Stage; StageTimes::NAMES.len()],
+    total: Stage,
 }
 
 #[derive(Debug, Default)]
-struct Histogram {
-    /// The count in each bucket. The last bucket has no upper bound.
-    buckets: [u64; BOUNDS + 1],
+struct Stage {
+    /// One bucket per power of two, in multiples of the first bound. The last bucket has no upper bound.
+    buckets: Histogram<0, { BOUNDS + 1 }>,
     sum_ns: u128,
 }
 
@@ -41,31 +42,25 @@ impl StageHistograms {
     }
 
     pub fn total_buckets(&self) -> Vec<u64> {
-        self.total.buckets.into()
+        self.total.buckets.counts.into()
     }
 
     /// Visits `stage_flush_le_8` and similar counters. Buckets are cumulative, as in Prometheus.
     pub fn each_counter(&self, mut visit: impl FnMut(&str, u64)) {
-        let values = self.stages.iter().chain([&self.total]).flat_map(Histogram::values);
+        let values = self.stages.iter().chain([&self.total]).flat_map(Stage::values);
         NAMES.iter().zip(values).for_each(|(name, value)| visit(name, value));
     }
 }
 
-impl Histogram {
+impl Stage {
     #[inline]
     fn record(&mut self, ns: u64) {
         self.sum_ns += u128::from(ns);
-        // Most stages of a request take no time at all, and need no division.
-        if ns <= FIRST_BOUND_US * 1_000 {
-            self.buckets[0] += 1;
-            return;
-        }
-        let multiples = (ns - 1) / (FIRST_BOUND_US * 1_000);
-        self.buckets[((u64::BITS - multiples.leading_zeros()) as usize).min(BOUNDS)] += 1;
+        self.buckets.add(ns.saturating_sub(1) / (FIRST_BOUND_US * 1_000), 1);
     }
 
     fn values(&self) -> impl Iterator<Item = u64> {
-        let cumulative = self.buckets.iter().scan(0, |sum, count| {
+        let cumulative = self.buckets.counts.iter().scan(0, |sum, count| {
             *sum += count;
             Some(*sum)
         });
