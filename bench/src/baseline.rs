@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use clap::Args;
-use corelog_rig::baseline::{Mode, Options, disk, echo, run_loop};
+use corelog_rig::baseline::{Mode, Options, disk, round_trip, run_loop};
 use corelog_rig::conditions::{self, Conditions, Watch};
 use corelog_rig::latency::Latencies;
 use corelog_rig::load::{Outcome, Shape};
@@ -40,7 +40,7 @@ pub fn report(arguments: &Arguments, folder: &Path) -> Result<()> {
         lines.push(Line { load, mode, outcome, conditions: watch.stop() });
         anyhow::Ok(())
     };
-    measure("echo of 100 B", "", &mut || Ok(one_at_a_time(&echo::run(&options)?, 100, &options)))?;
+    measure("echo of 1 B", "", &mut || Ok(one_at_a_time(&round_trip(&options)?, 1, &options)))?;
     let mut bandwidth = Vec::new();
     measure("4 KiB write + fdatasync", "", &mut || {
         let device = disk::run(folder, &options)?;

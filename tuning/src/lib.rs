@@ -11,6 +11,7 @@ mod container;
 mod device;
 mod facts;
 mod io_backend;
+pub mod probe;
 mod sizing;
 
 use std::path::PathBuf;

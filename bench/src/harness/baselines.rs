@@ -28,7 +28,7 @@ pub struct Baseline {
     /// Latency of writing and fsyncing one block.
     pub commit: Quantiles,
     pub sequential_write: f64,
-    /// Round trip of 100 B over loopback.
+    /// Round trip over loopback.
     pub round_trip: Quantiles,
     /// The bare loop under the scenario's load.
     pub same_load: BareLoop,
@@ -99,7 +99,7 @@ pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<B
     Ok(Baseline {
         commit: device.commit.summary(),
         sequential_write: best,
-        round_trip: baseline::echo::run(&options)?.summary(),
+        round_trip: baseline::round_trip(&options)?.summary(),
         same_load,
         after_run: None,
         is_remote: !session.is_local(),

@@ -1,24 +1,21 @@
-//! Measures the raw device with plain system calls: the latency of small synced writes, one at a time, and sequential
+//! Measures the raw device: the latency of small synced writes, one at a time, and sequential
 //! bandwidth.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::ops::{Deref, DerefMut, Range};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use corelog_tuning::probe::{Buffer, Job, Operation, Pattern, repeat};
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::{Options, Pinned, time_each};
+use super::{Options, Pinned, after_warm_up};
 use crate::latency::Latencies;
-use crate::os;
 
 /// Number of writes in flight while the bandwidth is measured.
-pub const DEPTH: usize = 4;
+pub const DEPTH: u64 = 4;
 
 const SIZES: [usize; 3] = [64 << 10, 256 << 10, 1 << 20];
 pub(super) const BLOCK: usize = 4096;
@@ -99,9 +96,11 @@ pub fn new_file_rate(folder: &Path, file_bytes: u64, options: &Options) -> Resul
     let file = open_direct(&path)?;
     fallocate(&file, FallocateFlags::empty(), 0, file_bytes)?;
 
+    let backend = options.backend;
     let thread = Pinned::start(options.cores.broker, move || {
         let start = Instant::now();
-        let written = write_while(&file, BYTES, file_bytes, |ordered| ordered < file_bytes)?;
+        let written =
+            writes(Pattern::Once, BYTES).run(backend, &file, file_bytes, Duration::MAX)?.bytes;
         file.sync_data()?;
         Ok(written as f64 / start.elapsed().as_secs_f64())
     });
@@ -113,70 +112,21 @@ pub fn new_file_rate(folder: &Path, file_bytes: u64, options: &Options) -> Resul
 fn commits(file: &File, options: &Options) -> Result<Latencies> {
     let buffer = Buffer::new(BLOCK);
     let mut position = 0;
-    time_each(options.span, || {
+    let mut commit = || {
         file.write_all_at(&buffer, position)?;
         position = (position + BLOCK as u64) % options.file_bytes;
         file.sync_data()
-    })
+    };
+    after_warm_up(options.span, |time| repeat(time, &mut commit))
 }
 
 fn sequential(file: &File, bytes: usize, options: &Options) -> Result<f64> {
-    let start = Instant::now();
-    let is_wanted = |ordered| ordered == 0 || start.elapsed() < options.span.measured;
-    let written = write_while(file, bytes, options.file_bytes, is_wanted)?;
-    let elapsed = start.elapsed();
+    let job = writes(Pattern::Cyclic, bytes);
+    let outcome = job.run(options.backend, file, options.file_bytes, options.span.measured)?;
     file.sync_data()?;
-    Ok(written as f64 / elapsed.as_secs_f64())
+    Ok(outcome.bytes_per_second as f64)
 }
 
-/// Writes chunks of `bytes` from [`DEPTH`] threads, wrapping around at the end of the file. `is_wanted` is called with
-/// the number of bytes submitted so far. Returns the number of bytes written.
-fn write_while(
-    file: &File,
-    bytes: usize,
-    file_bytes: u64,
-    is_wanted: impl Fn(u64) -> bool + Sync,
-) -> Result<u64> {
-    let buffer = Buffer::new(bytes);
-    let ordered = AtomicU64::new(0);
-    let advance = |ordered| is_wanted(ordered).then_some(ordered + bytes as u64);
-    let write = || {
-        while let Ok(position) = ordered.try_update(Ordering::Relaxed, Ordering::Relaxed, advance) {
-            file.write_all_at(&buffer, position % file_bytes)?;
-        }
-        Ok(())
-    };
-    thread::scope(|scope| {
-        [write; DEPTH].map(|write| scope.spawn(write)).into_iter().try_for_each(os::join)
-    })?;
-    Ok(ordered.into_inner())
-}
-
-/// A buffer aligned to [`BLOCK`], as direct I/O requires.
-pub(super) struct Buffer {
-    memory: Vec<u8>,
-    aligned: Range<usize>,
-}
-
-impl Buffer {
-    pub fn new(bytes: usize) -> Self {
-        // Avoid zeros, which a virtual disk may skip.
-        let memory = vec![7_u8; bytes + BLOCK];
-        let start = memory.as_ptr().align_offset(BLOCK);
-        Self { memory, aligned: start..start + bytes }
-    }
-}
-
-impl Deref for Buffer {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        &self.memory[self.aligned.clone()]
-    }
-}
-
-impl DerefMut for Buffer {
-    fn deref_mut(&mut self) -> &mut [u8] {
-        &mut self.memory[self.aligned.clone()]
-    }
+fn writes(pattern: Pattern, bytes: usize) -> Job {
+    Job { operation: Operation::Write, pattern, bytes: bytes as u64, depth: DEPTH }
 }

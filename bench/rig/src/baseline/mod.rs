@@ -2,13 +2,12 @@
 //! broker and prepares its file the same way, but runs none of the broker's runtime. The broker's results are reported
 //! as ratios to the baseline from the same run.
 //!
-//! [`echo`] measures a round trip, and [`disk`] measures the device. [`run_loop`] is a bare loop on one core that
+//! [`round_trip`] measures the loopback, and [`disk`] measures the device. [`run_loop`] is a bare loop on one core that
 //! receives batches, validates them, copies them once, writes them in groups and acknowledges them. It has no topics,
 //! offsets, limits, retention or recovery, so the ratio shows what those cost. With [`Options::replicas`] above 1, it
 //! also forwards the batches to bare followers, and waits for a majority.
 
 pub mod disk;
-pub mod echo;
 mod ring;
 mod server;
 mod write_groups;
@@ -17,11 +16,11 @@ use std::fs;
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use corelog_protocol::ids::{PartitionId, ShardId};
-use corelog_tuning::IoBackend;
+use corelog_tuning::{IoBackend, probe};
 pub use write_groups::Mode;
 
 use crate::brokers::{all_cores, io};
@@ -147,20 +146,25 @@ impl<T: Send + 'static> Pinned<T> {
     }
 }
 
-/// Times `work` repeatedly for the duration of the span, and at least once.
-fn time_each(span: Span, mut work: impl FnMut() -> std::io::Result<()>) -> Result<Latencies> {
+/// Times round trips over loopback to the broker's core. No request can be faster than this.
+pub fn round_trip(options: &Options) -> Result<Latencies> {
+    let ((client, server), span) = (socket_pair()?, options.span);
+    let echo = Pinned::start(options.cores.broker, move || Ok(probe::echo(server)?));
+    let load = Pinned::start(options.cores.load, move || {
+        after_warm_up(span, |time| probe::round_trips(&client, time))
+    });
+    echo.join().and(load.join())
+}
+
+/// Runs `measure` for the span's warm-up, and then for its measured time. Returns the second run's samples.
+fn after_warm_up(
+    span: Span,
+    mut measure: impl FnMut(Duration) -> std::io::Result<Vec<u64>>,
+) -> Result<Latencies> {
+    measure(span.warm_up)?;
     let mut latencies = Latencies::default();
-    let measure_from = Instant::now() + span.warm_up;
-    loop {
-        let start = Instant::now();
-        work()?;
-        if start >= measure_from {
-            latencies.record(start.elapsed());
-        }
-        if start >= measure_from + span.measured {
-            return Ok(latencies);
-        }
-    }
+    measure(span.measured)?.into_iter().for_each(|ns| latencies.record(Duration::from_nanos(ns)));
+    Ok(latencies)
 }
 
 #[cfg(test)]
@@ -229,6 +233,6 @@ mod tests {
         assert!(device.commit.count() > 0);
         assert!(device.bandwidth.iter().all(|(_, rate)| *rate > 0.0));
         assert!(disk::new_file_rate(folder.path(), 8 << 20, &options).unwrap() > 0.0);
-        assert!(echo::run(&options).unwrap().count() > 0);
+        assert!(round_trip(&options).unwrap().count() > 0);
     }
 }

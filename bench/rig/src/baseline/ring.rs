@@ -11,12 +11,12 @@ use std::os::unix::fs::FileExt;
 use std::{io, mem};
 
 use corelog_tuning::IoBackend;
+use corelog_tuning::probe::Buffer;
 use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{IoUring, opcode};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::retry_on_intr;
 
-use super::disk::Buffer;
 use crate::os::uninterrupted;
 
 const ENTRIES: u32 = 256;

@@ -4,7 +4,9 @@
 use std::collections::VecDeque;
 use std::mem;
 
-use super::disk::{BLOCK, Buffer};
+use corelog_tuning::probe::Buffer;
+
+use super::disk::BLOCK;
 use super::ring::Order;
 use crate::load::wire::FRAME_BYTES_MAX;
 

@@ -370,7 +370,7 @@ fn baseline(outcome: &Outcome) -> String {
     for (name, value) in [
         ("4 KiB written and fsynced", pair(baseline.commit)),
         ("sequential writes", gigabytes(baseline.sequential_write)),
-        ("100 B over the loopback and back", pair(baseline.round_trip)),
+        ("1 B over the loopback and back", pair(baseline.round_trip)),
     ] {
         let _ = write!(html, "<dt>{name}</dt><dd>{value}</dd>");
     }

@@ -4,15 +4,16 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use corelog_tuning::probe::{Job, Operation, Pattern};
 use corelog_tuning::{IoBackend, pin_thread};
 use rustix::fs::{FallocateFlags, OFlags};
 
 use super::Schedule;
-use super::job::{Job, Operation, Pattern};
 use crate::capacity::FileState::{Growing, Reserved, Written};
 use crate::capacity::FlushMethod::{Dsync, Fdatasync};
 use crate::capacity::{
     BLOCK_BYTES, COMMIT_BYTES_MAX, Commit, DEPTH_MAX, Disk, FileState, FlushMethod, IdleCommit,
+    Latency,
 };
 use crate::text;
 
@@ -45,8 +46,7 @@ pub fn measure(
         depth: DEPTH_MAX,
     };
     let random = Job { pattern: Pattern::Random, bytes: BLOCK_BYTES, depth: RANDOM_DEPTH, ..large };
-    let small =
-        Job { operation: Operation::Commit(Fdatasync), bytes: BLOCK_BYTES, depth: 1, ..large };
+    let small = Job { operation: Operation::WriteAndSync, bytes: BLOCK_BYTES, depth: 1, ..large };
     pin_thread(&cores[..1])?;
     let fill = Job { pattern: Pattern::Once, ..large };
     let time = schedule.step("filling a file", 2.0);
@@ -58,7 +58,10 @@ pub fn measure(
     for &core in cores {
         // io_uring's fsync workers belong to a thread, so use a new thread for each core.
         let paced = || Job { pattern: Pattern::Paced, ..small }.run(backend, &file, range, time);
-        idle_commits.push(IdleCommit { core, latency: super::on_core(core, paced)?.latency });
+        idle_commits.push(IdleCommit {
+            core,
+            latency: Latency::of(super::on_core(core, paced)?.latencies),
+        });
     }
     let run = |name, job: Job| {
         let outcome = job.run(backend, &file, range, schedule.step(name, 1.0))?;
@@ -67,7 +70,7 @@ pub fn measure(
     let reading = |job| Job { operation: Operation::Read, ..job };
     let mut disk = Disk {
         directory: directory.to_owned(),
-        flush: run("flushes", small)?.flush,
+        flush: Latency::of(run("flushes", small)?.flushes),
         write_bytes_per_second: run("sequential writes", large)?.bytes_per_second,
         read_bytes_per_second: run("sequential reads", reading(large))?.bytes_per_second,
         random_reads_per_second: run("random reads", reading(random))?.bytes_per_second
@@ -84,7 +87,9 @@ pub fn measure(
             0.5
         };
         let time = schedule.step(&format!("durable writes of {}", text::bytes(bytes)), seconds);
-        let job = Job { operation: Operation::Commit(method), bytes, depth, ..large };
+        let operation =
+            if method == Dsync { Operation::WriteDsync } else { Operation::WriteAndSync };
+        let job = Job { operation, bytes, depth, ..large };
         let outcome = match state {
             Written => job.run(backend, &file, range, time)?,
             _ => {
@@ -92,7 +97,8 @@ pub fn measure(
                 Job { pattern: Pattern::Once, ..job }.run(backend, &file, room, time)?
             }
         };
-        let (latency, bytes_per_second) = (outcome.latency, outcome.bytes_per_second);
+        let (latency, bytes_per_second) =
+            (Latency::of(outcome.latencies), outcome.bytes_per_second);
         disk.commits.push(Commit { method, state, bytes, depth, bytes_per_second, latency });
     }
     Ok(disk)

@@ -4,15 +4,13 @@
 mod broker;
 mod disk;
 mod disturbance;
-mod job;
 mod network;
 mod processor;
-mod queue;
 mod report;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use corelog_tuning::pin_thread;
 use disturbance::ProcessorTimes;
@@ -20,13 +18,10 @@ use indicatif::ProgressBar;
 pub use report::{Section, sections};
 
 use crate::bench::{Bench, BenchProgram};
-use crate::capacity::{self, Capacity, Latency};
+use crate::capacity::{self, Capacity};
 use crate::error::{Error, Result};
 use crate::host::{Core, Host, ids};
 use crate::{files, plan, text};
-
-/// Sleep before a measurement of an idle core or disk.
-const PAUSE: Duration = Duration::from_millis(1);
 
 /// Number of cores in the core-to-core latency matrix. This many cores form 120 pairs.
 const SAMPLE_CORES_MAX: usize = 16;
@@ -168,17 +163,6 @@ fn sample(usable: &[&Core], first: usize) -> Vec<usize> {
     sample
 }
 
-/// Times `act` repeatedly for `time`, and at least once.
-fn repeat(time: Duration, mut act: impl FnMut() -> io::Result<()>) -> io::Result<Latency> {
-    let (end, mut samples) = (Instant::now() + time, Vec::new());
-    while samples.is_empty() || Instant::now() < end {
-        let begin = Instant::now();
-        act()?;
-        samples.push(nanos_since(begin));
-    }
-    Ok(Latency::of(samples))
-}
-
 /// Runs `near` on the first core while `far` runs on the second. `far` must return once `near` has returned.
 fn beside<T>(
     cores: [usize; 2],
@@ -201,12 +185,4 @@ fn on_core<T: Send>(core: usize, act: impl FnOnce() -> io::Result<T> + Send) -> 
 
 fn join<T>(thread: std::thread::ScopedJoinHandle<'_, T>) -> T {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-}
-
-fn nanos_since(begin: Instant) -> u64 {
-    begin.elapsed().as_nanos() as u64
-}
-
-fn per_second(amount: u64, nanos: u64) -> u64 {
-    (amount as f64 * 1e9 / nanos.max(1) as f64) as u64
 }

@@ -7,13 +7,14 @@ use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-use super::{beside, nanos_since, per_second, repeat};
+use corelog_tuning::probe::{PING, echo, nanos_since, per_second, repeat, round_trips};
+
+use super::beside;
 use crate::capacity::{Latency, Network};
 use crate::text;
 
 const CHUNK_BYTES: usize = 256 << 10;
 const TIMEOUT: Duration = Duration::from_secs(20);
-const PING: u8 = 1;
 
 /// Serves one probe after another, until the process is terminated.
 pub fn listen(address: &str) -> io::Result<()> {
@@ -50,7 +51,7 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
 
 fn measure(mut stream: TcpStream, time: Duration) -> io::Result<Network> {
     prepare(&stream)?;
-    let round_trip = round_trips(&stream, time / 2)?;
+    let round_trip = Latency::of(round_trips(&stream, time / 2)?);
     let (chunk, begin, mut bytes) = (vec![0; CHUNK_BYTES], Instant::now(), 0);
     repeat(time / 2, || stream.write_all(&chunk).map(|()| bytes += CHUNK_BYTES as u64))?;
     stream.shutdown(Shutdown::Write)?;
@@ -63,29 +64,4 @@ fn serve(mut stream: TcpStream) -> io::Result<()> {
     echo(&stream)?;
     io::copy(&mut io::BufReader::with_capacity(CHUNK_BYTES, &stream), &mut io::sink())?;
     stream.write_all(&[PING])
-}
-
-pub fn round_trips(mut stream: impl Read + Write, time: Duration) -> io::Result<Latency> {
-    repeat(time, || {
-        let mut byte = [PING];
-        stream.write_all(&byte)?;
-        stream.read_exact(&mut byte)?;
-        if byte == [PING] {
-            Ok(())
-        } else {
-            Err(io::Error::other("the other side is not `probe --listen`"))
-        }
-    })
-}
-
-/// Sends each byte back, up to a zero or the end of the stream.
-pub fn echo(mut stream: impl Read + Write) -> io::Result<()> {
-    let mut byte = [0];
-    loop {
-        match stream.read_exact(&mut byte) {
-            Ok(()) if byte != [0] => stream.write_all(&byte)?,
-            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
-            _ => return Ok(()),
-        }
-    }
 }

@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use corelog_tuning::pin_thread;
+use corelog_tuning::probe::{PAUSE, echo, nanos_since, per_second, repeat, round_trips};
 
-use super::{PAUSE, Schedule, beside, nanos_since, network, per_second, repeat};
+use super::{Schedule, beside};
 use crate::capacity::{CoreSpeed, Hop, Latency, Processor};
 
 pub const STEPS: u64 = 3;
@@ -52,7 +53,7 @@ fn median_ns<T>(time: Duration, batch: u64, mut act: impl FnMut() -> T) -> io::R
         (0..batch).for_each(|_| _ = black_box(act()));
         Ok(())
     });
-    Ok(latency?.p50_ns / batch)
+    Ok(Latency::of(latency?).p50_ns / batch)
 }
 
 fn speed(core: usize, time: Duration) -> io::Result<CoreSpeed> {
@@ -103,6 +104,6 @@ fn hop(cores: [usize; 2], time: Duration) -> io::Result<Hop> {
         round_trip
     })?;
     let (near, far) = UnixStream::pair()?;
-    let sleeping = beside(cores, || network::echo(far), || network::round_trips(near, time / 2))?;
-    Ok(Hop { cores, spinning_ns: spinning / 2, sleeping_ns: sleeping.p50_ns / 2 })
+    let sleeping = beside(cores, || echo(far), || round_trips(near, time / 2))?;
+    Ok(Hop { cores, spinning_ns: spinning / 2, sleeping_ns: Latency::of(sleeping).p50_ns / 2 })
 }

@@ -5,21 +5,27 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::time::{Duration, Instant};
 
-use corelog_tuning::IoBackend;
 use rustix::io::ReadWriteFlags;
 
 use super::nanos_since;
 use super::queue::{Call, Queue};
-use crate::capacity::{FlushMethod, Latency};
+use crate::IoBackend;
 
-#[derive(Clone, Copy, PartialEq)]
+/// What a job does to each block of the file.
+#[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Operation {
+    /// A read.
     Read,
+    /// A write, without an fsync.
     Write,
-    Commit(FlushMethod),
+    /// A write, and then an `fdatasync`.
+    WriteAndSync,
+    /// A write with `RWF_DSYNC`.
+    WriteDsync,
 }
 
-#[derive(Clone, Copy, PartialEq)]
+/// The order of a job's positions in the file.
+#[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Pattern {
     /// Sequential access. The job ends early if it reaches the end of the range.
     Once,
@@ -27,12 +33,16 @@ pub enum Pattern {
     Cyclic,
     /// Like `Cyclic`, with a sleep before each operation.
     Paced,
+    /// Uniformly distributed.
     Random,
 }
 
-#[derive(Clone, Copy)]
+/// A workload for one file, which is open for direct I/O.
+#[derive(Clone, Copy, Debug)]
 pub struct Job {
+    /// What is done.
     pub operation: Operation,
+    /// Where it is done.
     pub pattern: Pattern,
     /// Size of one operation.
     pub bytes: u64,
@@ -40,11 +50,16 @@ pub struct Job {
     pub depth: u64,
 }
 
+/// The measurements of a job.
+#[derive(Debug)]
 pub struct Outcome {
-    pub latency: Latency,
-    /// Latency of the `fdatasync` calls alone.
-    pub flush: Latency,
+    /// The latency of each operation, in ns.
+    pub latencies: Vec<u64>,
+    /// The latencies of the `fdatasync` calls alone, in ns.
+    pub flushes: Vec<u64>,
+    /// Bytes transferred in total.
     pub bytes: u64,
+    /// The mean rate.
     pub bytes_per_second: u64,
 }
 
@@ -103,9 +118,7 @@ impl Job {
                     Slot::Transferring { .. } if bytes != self.bytes => {
                         return Err(io::Error::other("a transfer was cut short"));
                     }
-                    Slot::Transferring { since }
-                        if self.operation == Operation::Commit(FlushMethod::Fdatasync) =>
-                    {
+                    Slot::Transferring { since } if self.operation == Operation::WriteAndSync => {
                         slots[index] = Slot::Flushing { since, written: Instant::now() };
                         queue.push(index, Call::Flush)?;
                         continue;
@@ -123,20 +136,13 @@ impl Job {
         }
         let bytes = started * self.bytes;
         let bytes_per_second = super::per_second(bytes, nanos_since(begin));
-        Ok(Outcome {
-            latency: Latency::of(latencies),
-            flush: Latency::of(flushes),
-            bytes,
-            bytes_per_second,
-        })
+        Ok(Outcome { latencies, flushes, bytes, bytes_per_second })
     }
 
     fn transfer(self, position: u64) -> Call {
         match self.operation {
             Operation::Read => Call::Read { position },
-            Operation::Commit(FlushMethod::Dsync) => {
-                Call::Write { position, flags: ReadWriteFlags::DSYNC }
-            }
+            Operation::WriteDsync => Call::Write { position, flags: ReadWriteFlags::DSYNC },
             _ => Call::Write { position, flags: ReadWriteFlags::empty() },
         }
     }

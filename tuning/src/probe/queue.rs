@@ -3,15 +3,16 @@
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
+use std::ops::{Deref, DerefMut, Range};
 use std::os::fd::AsRawFd;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::Scope;
 
-use corelog_tuning::IoBackend;
 use io_uring::{IoUring, opcode, types};
 use rustix::io::ReadWriteFlags;
 
-use crate::capacity::BLOCK_BYTES;
+use super::BLOCK_BYTES;
+use crate::IoBackend;
 
 /// One system call. A transfer has the size of its slot's buffer.
 #[derive(Clone, Copy)]
@@ -54,7 +55,7 @@ impl<'a> Queue<'a> {
             let complete = complete.clone();
             scope.spawn(move || {
                 for call in receiver {
-                    _ = complete.send((slot, call.execute(file, buffer.aligned())));
+                    _ = complete.send((slot, call.execute(file, &mut buffer)));
                 }
             });
         }
@@ -65,7 +66,7 @@ impl<'a> Queue<'a> {
     pub fn push(&mut self, slot: usize, call: Call) -> io::Result<()> {
         match &mut self.0 {
             Kind::IoUring { ring, file, buffers, in_flight } => {
-                let entry = call.entry(file, buffers[slot].aligned()).user_data(slot as u64);
+                let entry = call.entry(file, &mut buffers[slot]).user_data(slot as u64);
                 *in_flight += 1;
                 // SAFETY: the buffer is not freed while a call is in flight: see `drop`.
                 unsafe { ring.submission().push(&entry) }.map_err(io::Error::other)
@@ -133,21 +134,34 @@ impl Call {
     }
 }
 
-/// A buffer that holds random bytes, because some disks compress or skip zeros. The buffer is one block longer than a
-/// transfer, to allow for alignment.
-struct Buffer(Vec<u8>);
+/// A buffer for direct I/O. Each block starts with random bytes, because some disks compress or skip zeros.
+#[derive(Debug)]
+pub struct Buffer {
+    memory: Vec<u8>,
+    aligned: Range<usize>,
+}
 
 impl Buffer {
-    fn new(bytes: usize) -> Self {
+    /// Allocates `bytes`.
+    pub fn new(bytes: usize) -> Self {
         let random = RandomState::new();
-        let words = 0..(bytes as u64 + BLOCK_BYTES) / 8;
-        let words: Vec<_> = words.map(|index| random.hash_one(index).to_ne_bytes()).collect();
-        Self(words.into_flattened())
+        let block: Vec<_> = (0..BLOCK_BYTES).map(|index| random.hash_one(index) as u8).collect();
+        let memory = block.repeat(bytes.div_ceil(block.len()) + 1);
+        let start = memory.as_ptr().align_offset(BLOCK_BYTES as usize);
+        Self { memory, aligned: start..start + bytes }
     }
+}
 
-    fn aligned(&mut self) -> &mut [u8] {
-        let start = self.0.as_ptr().align_offset(BLOCK_BYTES as usize);
-        let len = self.0.len() - BLOCK_BYTES as usize;
-        &mut self.0[start..start + len]
+impl Deref for Buffer {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.memory[self.aligned.clone()]
+    }
+}
+
+impl DerefMut for Buffer {
+    fn deref_mut(&mut self) -> &mut [u8] {
+        &mut self.memory[self.aligned.clone()]
     }
 }
