@@ -165,8 +165,7 @@ impl<'a> Record<'a> {
     /// - **Offsets that have no record count too.** Transaction markers, aborted records and the offset jump of a restore
     ///   all move the end. Take the next offset from a mismatch or from the end of a read, not from the last record.
     /// - **The record needs** the level `quorum_durable`, and a partition or a key if the topic has several partitions.
-    ///   Otherwise, and in a transaction, it fails with [`Error::InvalidRecord`](crate::Error::InvalidRecord). A cluster
-    ///   below version 5 refuses it with `UpgradeRequired` or `Unsupported`.
+    ///   Otherwise, and in a transaction, it fails with [`Error::InvalidRecord`](crate::Error::InvalidRecord).
     #[must_use]
     pub const fn expect_offset(mut self, offset: Offset) -> Self {
         self.expected_offset = Some(offset);

@@ -60,8 +60,8 @@ pub enum Resolution {
     /// with the reason.
     ///
     /// The brokers forget a producer after a day, if too many other producers evict it, or if its batches are corrupt.
-    /// The client also gives up if it is closed, if it loses access to the topic, or if the topic is deleted. A cluster
-    /// below version 5 cannot fence a record, and records with the durability level `none` are never resolved.
+    /// The client also gives up if it is closed, if it loses access to the topic, or if the topic is deleted. Records
+    /// with the durability level `none` are never resolved.
     Indeterminate(Error),
 }
 

@@ -17,13 +17,9 @@ use corelog::group::GroupConfig;
 use corelog::queue::QueueConfig;
 use corelog::{Client, Login, Offset, Position, Record, TopicSettings};
 use corelog_broker::LocalCluster;
-use corelog_broker::config::PoolSettings;
-use corelog_data_directory::StartError;
-use corelog_data_directory::recover::Survivors;
 
 use crate::support::{PATIENCE, eventually, real_directory, small_config};
 
-const TOO_OLD: &str = "0.4.0-before-cluster-upgrade.zst";
 const USER: &str = "keeper";
 const PASSWORD: &str = "the password of a test";
 /// The year 2100, in ms since the Unix epoch.
@@ -159,64 +155,10 @@ fn directories_of_every_release_open_with_all_their_state() {
     }
     assert!(archives().join("0.4.0.zst").exists());
     let files = fs::read_dir(archives()).unwrap().map(|entry| entry.unwrap().path());
-    for file in files.filter(|file| !file.ends_with(TOO_OLD)) {
+    for file in files {
         let Some(folder) = real_directory() else { return };
         unpack(&file, folder.path());
         let cluster = start(folder.path());
         check_state(&connect(&cluster, Some(Login::password(USER, PASSWORD))));
     }
-}
-
-#[test]
-fn directory_with_an_old_cluster_version_is_refused_with_the_way_out_and_left_untouched() {
-    let Some(folder) = real_directory() else { return };
-    unpack(&archives().join(TOO_OLD), folder.path());
-    let directory = folder.path().join("1");
-    let contents = || {
-        let mut archive = Vec::new();
-        pack(folder.path(), &directory, &mut archive);
-        archive
-    };
-    let before = contents();
-
-    let started = LocalCluster::start_secure(folder.path(), 3, &small_config(folder.path()));
-    let recovered = Survivors::read(std::slice::from_ref(&directory), false);
-    for error in [started.err(), recovered.err()] {
-        let error = error.expect("a refusal");
-        assert!(matches!(error, StartError::ClusterVersionTooOld { found: 1, .. }), "{error}");
-        assert!(error.to_string().contains("release 0.4.0, run `corelog cluster upgrade`"));
-        assert_eq!(error.exit_code(), 71);
-    }
-    assert!(contents() == before);
-}
-
-#[test]
-fn pools_are_refused_with_the_way_out_until_the_cluster_is_upgraded() {
-    let Some(folder) = real_directory() else { return };
-    unpack(&archives().join("0.4.0.zst"), folder.path());
-    let mut config = crate::support::with_shards(small_config(folder.path()), 2);
-    config.pools.push(PoolSettings::new("fast", 1));
-
-    let error = LocalCluster::start_secure(folder.path(), 3, &config).unwrap_err();
-    assert!(
-        error.to_string().contains("start without pools, run `corelog cluster upgrade`"),
-        "{error}"
-    );
-}
-
-#[test]
-fn journals_are_created_only_after_the_cluster_upgrade() {
-    let Some(folder) = real_directory() else { return };
-    unpack(&archives().join("0.5.0.zst"), folder.path());
-    let directory = folder.path().join("1");
-    let format = || fs::read(directory.join("corelog.meta")).unwrap()[8];
-
-    let cluster = start(folder.path());
-    let client = connect(&cluster, Some(Login::password(USER, PASSWORD)));
-    check_state(&client);
-    assert_eq!((directory.join("redo").exists(), format()), (false, 6));
-
-    eventually(PATIENCE, || client.admin().operate(&Operation::Upgrade { version: 5 }));
-    eventually(PATIENCE, || fs::metadata(directory.join("redo/0-0.redo")));
-    assert_eq!(format(), 7, "release 0.5.0 refuses this format");
 }

@@ -205,11 +205,6 @@ pub const SECURITY_DISABLED: Refusal = Refusal::new(
 pub const NO_FIRST_ADMIN: Refusal =
     Refusal::retry_soon(ErrorCode::Recovering, "the cluster has not stored its first admin yet");
 
-pub const UPGRADE_REQUIRED: Refusal = Refusal::new(
-    ErrorCode::UpgradeRequired,
-    "the cluster's version is too old for this broker: run `corelog cluster upgrade`",
-);
-
 /// Cancels a waiting request whose client has disconnected. Only the shard that forwarded the request sees this
 /// refusal.
 pub const CANCELED: Refusal =

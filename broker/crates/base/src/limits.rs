@@ -107,10 +107,12 @@ pub use corelog_protocol::message::BROKERS_MAX;
 pub const CLUSTER_VERSION: u16 = 6;
 /// The cluster version that allows the formats of release 0.7.0.
 pub const CLUSTER_VERSION_0_7: u16 = 6;
-/// The cluster version that allows the formats of release 0.5.0.
-pub const CLUSTER_VERSION_0_5: u16 = 4;
-/// The lowest cluster version that this program serves: that of release 0.4.0.
-pub const CLUSTER_VERSION_MIN: u16 = 3;
+/// The lowest cluster version under which this program serves: that of release 0.6.0. Older data is raised to it as soon
+/// as all its brokers run this release.
+pub const CLUSTER_VERSION_MIN: u16 = 5;
+
+/// The brokers' clocks agree if they are at most this many ms apart.
+pub const CLOCKS_APART_MS_MAX: i64 = 10_000;
 
 /// Size of a redo journal, unless segments are smaller. At 5,000 writes a second, half of it lasts for 0.4 s, which is how
 /// long a lane can then accumulate a write group.

@@ -2,7 +2,7 @@
 //! view is left to the caller. The caller runs `ShardState::process_group_work` after any method that creates work for
 //! the Raft group.
 
-use corelog_api::refusal::{METADATA_LOST, OVERLOADED, RECOVERING, STOPPING, UPGRADE_REQUIRED};
+use corelog_api::refusal::{METADATA_LOST, OVERLOADED, RECOVERING, STOPPING};
 use corelog_api::{Caller, Refusal, Reply};
 use corelog_connections::{Connections, Links};
 use corelog_controller::raft::{ProposeError, RaftNode, Record};
@@ -15,7 +15,6 @@ use corelog_log::AppendError;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, ShardId};
-use corelog_protocol::message::Operation;
 use corelog_step::Cx;
 use corelog_step::lifecycle::Lifecycle;
 
@@ -26,6 +25,11 @@ use super::{LANE, LINK_LOST, NO_LEADER};
 
 /// Maximum size of an encoded membership change. Each step takes 9 bytes, and there are few steps.
 const MEMBER_CHANGE_BYTES_MAX: usize = 256;
+
+const AWAITS_BROKERS: Refusal = Refusal {
+    message: "the data is from before release 0.6.0, and opens once all its brokers run this release",
+    ..RECOVERING
+};
 
 const NOT_DESCRIBED: Refusal = Refusal::new(
     ErrorCode::OutcomeUnknown,
@@ -95,17 +99,11 @@ impl ControllerHandler<'_> {
         // Registrations are accepted even this early, because brokers register before the first lanes exist.
         let is_early = metadata.state().lanes().is_empty() || cx.view.version() == 0;
         let is_registration = matches!(change, Change::BrokerRegister { .. });
-        // An empty broker can end up in a cluster whose version is too old. The broker then accepts no change except
-        // the upgrade.
-        let is_upgrade =
-            matches!(change, Change::Operate { operation: Operation::Upgrade { .. }, .. });
-        let needs_upgrade = metadata.state().is_too_old() && !is_registration && !is_upgrade;
         match () {
             () if self.lifecycle.is_stopping() => Some(STOPPING),
             () if metadata.is_failed() => Some(METADATA_LOST),
             () if is_early && !is_registration => Some(RECOVERING),
-            () if needs_upgrade && cx.is_view_caught_up() => Some(UPGRADE_REQUIRED),
-            () if needs_upgrade => Some(RECOVERING),
+            () if metadata.state().is_too_old() && !is_registration => Some(AWAITS_BROKERS),
             () if group.records.is_disk_full() => Some(refusal_of(AppendError::Full)),
             () if requests.is_queue_full(metadata.state().brokers().count()) => Some(OVERLOADED),
             () => None,

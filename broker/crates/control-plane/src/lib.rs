@@ -9,7 +9,6 @@
 //!   `rejoin` brings back a broker that has lost its metadata.
 //! - `rollout` waits until all brokers have applied a change to users or ACL rules.
 //! - `healing` runs the healer, and `bucket` takes restore points.
-//! - [`standings`] compares this broker's clock and bucket access with the other brokers'.
 //! - `handler` connects the controller to clients and to lane 0's log, which stores the Raft group's records. `peers`
 //!   connects it to other brokers.
 //! - `steps` has what the controller does at startup, on each tick and at shutdown. `shard/src/state/controller.rs`
@@ -37,7 +36,6 @@ mod registration;
 mod rejoin;
 mod requests;
 mod rollout;
-pub mod standings;
 mod state;
 mod status;
 mod steps;

@@ -10,7 +10,7 @@
 //! 4 → 1: record of 4      1 → 4: records of 2 and 3         3 → 4: snapshot and log      4 → 3: ack
 //! ```
 
-use corelog_base::limits::{CLUSTER_VERSION, CLUSTER_VERSION_0_5, CLUSTER_VERSION_0_7};
+use corelog_base::limits::{CLUSTER_VERSION, CLUSTER_VERSION_0_7, CLUSTER_VERSION_MIN};
 use corelog_controller::boot::boot_command;
 use corelog_controller::raft::RaftNode;
 use corelog_controller::{BrokerOptions, BrokerRecord, Change, Command, Outcome};
@@ -87,37 +87,30 @@ pub fn own_record(config: &ShardConfig) -> BrokerRecord {
     }
 }
 
+/// This broker's record without the shards and disks of its pools, so that the first lanes are not placed on those.
+fn record_without_pools(config: &ShardConfig) -> BrokerRecord {
+    let layout = config.layout();
+    let directories =
+        config.present_directories().filter(|id| layout.pool_of_disk(id.0).is_none()).collect();
+    let mut record =
+        BrokerRecord { shards: layout.ordinary_shards(), directories, ..own_record(config) };
+    record.options.pools.clear();
+    record
+}
+
 impl Controller {
     /// The record with which this broker registers.
     pub(super) fn record_to_register(&self, config: &ShardConfig) -> BrokerRecord {
-        let mut record = own_record(config);
-        if self.metadata.state().settings().version < CLUSTER_VERSION_0_5 {
-            record = self.record_without_pools(config);
+        // The first lanes are placed by the first records, and an empty broker does not know the cluster's naming yet.
+        if self.metadata.state().lanes().is_empty() {
+            return BrokerRecord {
+                options: BrokerOptions::default(),
+                ..record_without_pools(config)
+            };
         }
+        let mut record = own_record(config);
         record.options.naming = self.metadata.state().naming_of(&config.options).cloned();
         record.options.has_default_naming = false;
-        // A broker with empty data directories may have dialed a cluster that is too old to decode broker options.
-        if !self.metadata.state().has_minimum_version() {
-            record.options = BrokerOptions::default();
-        }
-        record
-    }
-
-    /// This broker's record, leaving out the shards that belong to pools. Used for a cluster that cannot store pools
-    /// yet. From this record, other brokers compute the same shards for this broker's ordinary lanes.
-    fn record_without_pools(&self, config: &ShardConfig) -> BrokerRecord {
-        let layout = config.layout();
-        let mut record = BrokerRecord { shards: layout.ordinary_shards(), ..own_record(config) };
-        record.options.pools.clear();
-
-        // Before the first lanes exist, leave out the disks reserved for pools, so that the first lanes are not placed
-        // on those disks. Afterwards all disks must be listed, because a disk that is left out would count as lost.
-        if self.metadata.state().lanes().is_empty() {
-            record.directories = config
-                .present_directories()
-                .filter(|id| layout.pool_of_disk(id.0).is_none())
-                .collect();
-        }
         record
     }
 
@@ -134,9 +127,9 @@ impl Controller {
         let is_registered = self.is_registered(record);
         if is_registered && !std::mem::replace(&mut self.registration.has_announced, true) {
             if self.metadata.state().is_too_old() {
-                tracing::error!(
+                tracing::warn!(
                     version = self.metadata.state().settings().version,
-                    "the cluster's version is too old, so this broker opens no lane: run `corelog cluster upgrade`"
+                    "the data is from before release 0.6.0, so its lanes open once all brokers run this release"
                 );
             }
             return Some(RegistrationStep::Announce);
@@ -200,6 +193,17 @@ impl Controller {
         self.group.node().is_some_and(RaftNode::is_joining)
     }
 
+    /// Builds the command that raises an older release's data to the lowest version that is served, once all its brokers
+    /// run this release.
+    pub(super) fn minimum_version(&self) -> Option<Command> {
+        let state = self.metadata.state();
+        let is_due = state.is_too_old()
+            && state.check_upgrade(CLUSTER_VERSION).is_ok()
+            && !self.group.has_proposals()
+            && self.is_leading();
+        is_due.then_some(Command::Upgrade { version: CLUSTER_VERSION_MIN })
+    }
+
     /// Builds the command that stores the cluster key's first admin. Returns `None` if there is no key, the first lanes
     /// do not exist yet, or the cluster has already had an admin.
     pub(super) fn first_admin(&self, config: &ShardConfig) -> Option<Command> {
@@ -253,7 +257,7 @@ impl Controller {
             // registered, so it has to set the version explicitly.
             return Some(Command::Upgrade { version: CLUSTER_VERSION });
         }
-        let own = self.record_without_pools(config);
+        let own = record_without_pools(config);
         let is_first = |broker: &&BrokerRecord| first.iter().any(|(id, _)| *id == broker.id);
         let brokers: Vec<&BrokerRecord> = match config.is_clustered() {
             // A standalone broker is not registered.

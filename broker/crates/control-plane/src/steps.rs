@@ -47,12 +47,13 @@ impl ControllerHandler<'_> {
         has_view
     }
 
-    /// Proposes the command that creates the first lanes, stores the first admin, or puts the brokers' `tls.principal`
-    /// into effect. Returns `None` if no such command is due.
+    /// Proposes the command that creates the first lanes, raises old data's version, stores the first admin, or puts the
+    /// brokers' `tls.principal` into effect. Returns `None` if no such command is due.
     pub fn propose_first_commands(&mut self, cx: &mut Cx<'_>) -> Option<Result<(), NotProposed>> {
         let controller = &mut *self.controller;
         let command = controller
             .first_lanes(cx.config)
+            .or_else(|| controller.minimum_version())
             .or_else(|| controller.first_admin(cx.config))
             .or_else(|| controller.next_naming(cx.config));
         let command = command.filter(|_| !self.lifecycle.is_stopping())?;

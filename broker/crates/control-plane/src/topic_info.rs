@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use corelog_controller::view::View;
 use corelog_controller::{LaneAssignment, Topic};
 use corelog_lanes::Lanes;
-use corelog_protocol::ids::{BrokerId, Epoch, LaneId, NameTag, PartitionId, ShardId};
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, PartitionId, ShardId};
 use corelog_protocol::message::{
     BROKERS_MAX, BrokerPlace, Brokers, PartitionPlace, RACK_BYTES_MAX, REPLICA_PLACES_MAX,
     ReplicaPlace, TopicConfig, TopicInfo, TopicSettings as WireSettings,
@@ -80,12 +80,7 @@ fn topic_info(
     TopicInfo {
         has_bucket: view.state().owns_bucket(),
         generation: topic.generation,
-        // A broker of an older release would reject a batch with a tag.
-        name_tag: if view.state().keeps_deleted_topics() {
-            topic.name_tag()
-        } else {
-            NameTag::UNSTATED
-        },
+        name_tag: topic.name_tag(),
         delete_grace_ms: 0,
         founding: view.state().founding(),
         id: topic.id,
@@ -112,12 +107,7 @@ fn topic_info(
 pub fn describe_topic(cx: &Cx<'_>, lanes: &Lanes, topic: &Topic) -> TopicInfo {
     let epoch_here = |lane| lanes.index_of(lane).map(|index| lanes[index].log().epoch());
     let info = topic_info(cx.view, topic, cx.config.layout(), epoch_here);
-    TopicInfo { delete_grace_ms: delete_grace_ms(cx), ..info }
-}
-
-/// The grace period of a topic that is deleted through this broker.
-pub fn delete_grace_ms(cx: &Cx<'_>) -> u64 {
-    if cx.view.state().keeps_deleted_topics() { cx.config.log.delete_grace_ms } else { 0 }
+    TopicInfo { delete_grace_ms: cx.config.log.delete_grace_ms, ..info }
 }
 
 fn brokers(view: &View) -> Brokers {

@@ -185,11 +185,8 @@ fn has_quorum_without(lane: &LaneRecord, id: BrokerId, cluster: LiveCluster<'_>)
 
     let has_caught_up = |replica: &&LaneReplica| {
         let broker = replica.broker;
-        let has_entries = match progress.follower(broker) {
-            Some(replica) => replica.is_caught_up && replica.durable >= needed,
-            // A leader of release 0.5.0 does not report its own disk, but has fsynced all that it has acknowledged.
-            None => lane.leader_id() == Some(broker),
-        };
+        let has_entries =
+            progress.follower(broker).is_some_and(|it| it.is_caught_up && it.durable >= needed);
         broker != id && failover.brokers.is_reachable(broker, now) && has_entries
     };
     previous.is_empty()

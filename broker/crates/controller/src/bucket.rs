@@ -13,7 +13,6 @@ use corelog_base::codec::{
     DecodeError, Reader, Variants, Writer, fields, read_optional, variants, write_optional,
 };
 use corelog_base::io::time::Wall;
-use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_protocol::ids::{ClusterId, LaneId};
 
 /// Maximum length of the URL, and of a reason or problem description, in bytes.
@@ -117,12 +116,12 @@ pub enum BucketCondition {
     Unchecked,
     Intact,
     /// If `objects` is empty, the claim is missing. Otherwise `objects` holds the nonces of the defective objects.
-    /// Those objects cannot be repaired until cluster version 4.
+    /// Only release 0.4.0 has recorded objects here.
     Damaged {
         finding: Box<str>,
         objects: Vec<u64>,
     },
-    /// Some objects are missing or damaged. This variant requires cluster version 4 or later.
+    /// Some objects are missing or damaged.
     Defective(Defects),
 }
 
@@ -318,13 +317,13 @@ impl BucketRecord {
         version: u64,
         cluster_version: u16,
     ) -> Option<Self> {
+        // A stored command must have the outcome that it had under its cluster version.
         match (old, change) {
             (Some(old), BucketChange::Attach { url, settings, takes_over })
-                if cluster_version >= CLUSTER_VERSION_0_5 =>
+                if cluster_version >= 4 =>
             {
                 // The claim may be lost even if the cluster has not noticed yet, so a takeover always makes a new one.
-                let is_own =
-                    cluster_version > CLUSTER_VERSION_0_5 && old.is_owner() && *old.url == **url;
+                let is_own = cluster_version >= 5 && old.is_owner() && *old.url == **url;
                 let claims_again = *takes_over && (is_own || old.is_emptied());
                 old.attach_again(url, *settings, *takes_over, claims_again, version)
             }

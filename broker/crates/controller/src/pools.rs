@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_protocol::ids::LaneId;
 use corelog_protocol::pool::PoolName;
 
@@ -18,7 +17,7 @@ use crate::{BrokerRecord, Command, Observed, State};
 /// Returns the next command that the pools need. The command either adds lanes, so that each of a pool's shards has a
 /// lane to lead, or records that the brokers have listed an ordinary lane in a pool.
 pub fn next_command(state: &State, observed: Observed<'_>, limits: LaneLimits) -> Option<Command> {
-    if state.settings().version < CLUSTER_VERSION_0_5 || state.lanes().is_empty() {
+    if !state.has_minimum_version() || state.lanes().is_empty() {
         return None;
     }
     let all: Vec<&BrokerRecord> = match observed.cluster {

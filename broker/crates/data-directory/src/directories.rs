@@ -205,10 +205,8 @@ pub fn establish(
     let mut writes: Vec<_> = listed.iter().zip(numbers).rev().collect();
     writes.sort_by_key(|(it, _)| it.identity.is_some());
     for (it, directory_index) in writes {
-        let wanted = Identity { directory_index, ..next };
-        if it.identity != Some(wanted) {
-            identity::write(it.path, it.identity, &wanted)?;
-        }
+        // Write an unchanged identity too, because that raises an older format before a redo journal exists.
+        identity::write(it.path, it.identity, &Identity { directory_index, ..next })?;
     }
     for path in &paths[1..] {
         remove_metadata(path)

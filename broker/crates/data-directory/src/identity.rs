@@ -30,7 +30,6 @@ use std::io::{
 };
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use corelog_base::io::disk::DirectoryId;
@@ -40,13 +39,10 @@ use corelog_protocol::message::DISKS_MAX;
 use super::directories::Directories;
 use crate::StartError;
 
-/// The format of a data directory that has never had a redo journal. Release 0.5.0 can still use such a directory.
-const FORMAT_WITHOUT_JOURNAL: u32 = 6;
-/// The newest data directory format. Any other than these two is rejected.
+/// The oldest data directory format, that of releases 0.2.0 to 0.5.0. It differs only in having no redo journals.
+const FORMAT_MIN: u32 = 6;
+/// The format that is written. Releases before 0.6.0 refuse it, and must, because they would ignore a journal.
 pub const FORMAT: u32 = 7;
-
-/// Serializes the updates of identity files: a shard may raise a directory's format while the age is being increased.
-static OVERWRITING: Mutex<()> = Mutex::new(());
 
 pub const FILE: &str = "corelog.meta";
 
@@ -166,10 +162,10 @@ enum Unreadable {
 }
 
 impl Identity {
-    fn encode(&self, stamp: Stamp, format: u32) -> [u8; BLOCK_BYTES] {
+    fn encode(&self, stamp: Stamp) -> [u8; BLOCK_BYTES] {
         let mut block = [0; BLOCK_BYTES];
         block[..8].copy_from_slice(MAGIC);
-        block[8..12].copy_from_slice(&format.to_le_bytes());
+        block[8..12].copy_from_slice(&FORMAT.to_le_bytes());
         block[16..32].copy_from_slice(&self.cluster.0.to_le_bytes());
         block[32..48].copy_from_slice(&self.broker.to_le_bytes());
         block[48..56].copy_from_slice(&self.incarnation.0.to_le_bytes());
@@ -201,7 +197,7 @@ impl Identity {
             return Err(Unreadable::Damaged);
         }
         let format = u32::from_le_bytes(at(block, 8));
-        if !(FORMAT_WITHOUT_JOURNAL..=FORMAT).contains(&format) {
+        if !(FORMAT_MIN..=FORMAT).contains(&format) {
             return Err(Unreadable::Format(format));
         }
         let stored = Stamp {
@@ -260,6 +256,7 @@ pub fn read(directory: &Path) -> Result<Option<Identity>, StartError> {
         _ => None,
     });
     Err(match other {
+        Some(found @ ..FORMAT_MIN) => StartError::EarlyFormat { path: directory.to_owned(), found },
         Some(found) => {
             StartError::UnsupportedFormat { path: directory.to_owned(), found, known: FORMAT }
         }
@@ -275,17 +272,17 @@ pub fn write(
 ) -> Result<(), StartError> {
     let outcome = (|| -> io::Result<()> {
         if known.is_some() {
-            let _guard = OVERWRITING.lock().unwrap_or_else(PoisonError::into_inner);
-            let file = open_to_overwrite(directory)?;
-            let formats = COPIES.into_iter().filter_map(|at| format_of_copy(&file, at));
-            return write_over(&file, identity, formats.max().unwrap_or(FORMAT));
+            return write_over(
+                &File::options().read(true).write(true).open(directory.join(FILE))?,
+                identity,
+            );
         }
         make_private_folder(&directory.join(MANIFESTS))?;
         File::open(directory)?.sync_all()?;
         let new = directory.join("corelog.meta.new");
         let mut file =
             File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(&new)?;
-        let block = identity.encode(Stamp::of(&file)?, FORMAT_WITHOUT_JOURNAL);
+        let block = identity.encode(Stamp::of(&file)?);
         file.write_all(&block)?;
         file.write_all(&block)?;
         file.sync_all()?;
@@ -305,34 +302,11 @@ pub fn make_private_folder(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(path)
 }
 
-/// Makes releases that know no redo journal refuse this directory. The change is durable when this function returns.
-pub fn raise_format(directory: &Path) -> io::Result<()> {
-    let _guard = OVERWRITING.lock().unwrap_or_else(PoisonError::into_inner);
-    let file = open_to_overwrite(directory)?;
-    if COPIES.iter().all(|at| format_of_copy(&file, *at) == Some(FORMAT)) {
-        // An earlier process may have been killed before its fsync.
-        return file.sync_all();
-    }
-    let identity = newest_copy(&file).ok_or(io::ErrorKind::InvalidData)?;
-    write_over(&file, &identity, FORMAT)
-}
-
-fn open_to_overwrite(directory: &Path) -> io::Result<File> {
-    File::options().read(true).write(true).open(directory.join(FILE))
-}
-
-/// The format of one of the two copies, if that copy is valid.
-fn format_of_copy(file: &File, at: u64) -> Option<u32> {
-    let mut format = [0; 4];
-    read_copy(file, at).ok().and(file.read_exact_at(&mut format, at + 8).ok())?;
-    Some(u32::from_le_bytes(format))
-}
-
 /// Overwrites the two copies one after the other. A damaged copy is written first, so that one copy is valid at all
 /// times.
-fn write_over(file: &File, identity: &Identity, format: u32) -> io::Result<()> {
+fn write_over(file: &File, identity: &Identity) -> io::Result<()> {
     let [first, second] = COPIES;
-    let block = identity.encode(Stamp::of(file)?, format);
+    let block = identity.encode(Stamp::of(file)?);
     let is_sound = read_copy(file, first).is_ok();
     for at in if is_sound { [second, first] } else { [first, second] } {
         file.write_all_at(&block, at)?;
@@ -391,7 +365,7 @@ mod tests {
 
     #[test]
     fn checksum_detects_every_single_bit_flip() {
-        let block = SAMPLE.encode(STAMP, FORMAT);
+        let block = SAMPLE.encode(STAMP);
         for bit in 0..BLOCK_BYTES * 8 {
             let mut flipped = block;
             flipped[bit / 8] ^= 1 << (bit % 8);
@@ -408,10 +382,10 @@ mod tests {
 
     #[test]
     fn identity_round_trips_and_other_formats_are_refused() {
-        assert_eq!(Identity::decode(&SAMPLE.encode(STAMP, FORMAT), STAMP), Ok(SAMPLE));
+        assert_eq!(Identity::decode(&SAMPLE.encode(STAMP), STAMP), Ok(SAMPLE));
         let root = tempfile::tempdir().expect("a folder");
-        let mut block = SAMPLE.encode(STAMP, FORMAT);
-        for format in [FORMAT_WITHOUT_JOURNAL - 1, FORMAT + 1] {
+        let mut block = SAMPLE.encode(STAMP);
+        for format in [FORMAT_MIN - 1, FORMAT + 1] {
             block[8..12].copy_from_slice(&format.to_le_bytes());
             block[12..16].fill(0);
             let crc = crc32c::crc32c(&block);

@@ -20,15 +20,9 @@ pub mod recover;
 pub mod restore;
 mod start_error;
 
-use std::fs::File;
-use std::io::Read;
-
 pub use start_error::{ConfigError, StartError};
 
 /// 16 random bytes from the operating system.
 pub fn random_u128() -> u128 {
-    let mut bytes = [0; 16];
-    let read = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes));
-    read.expect("every Linux has /dev/urandom");
-    u128::from_le_bytes(bytes)
+    u128::from_le_bytes(corelog_keys::random_bytes())
 }

@@ -87,12 +87,12 @@ impl Recovery {
             survivors.adopt(&surveys)?;
         }
         let plan = Plan::new(surveys)?;
-        Ok(Self { survivors, jumps: OffsetJumps::new(plan.metadata(), 1), plan })
+        Ok(Self { survivors, jumps: OffsetJumps::new(1), plan })
     }
 
     /// Lets new records reuse the offsets of lost ones.
     pub fn reuse_offsets(&mut self) {
-        self.jumps = OffsetJumps::new(self.plan.metadata(), 0);
+        self.jumps = OffsetJumps::new(0);
     }
 
     pub fn jumps(&self) -> OffsetJumps {

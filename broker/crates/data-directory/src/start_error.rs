@@ -132,12 +132,10 @@ pub enum StartError {
     )]
     UnsupportedFormat { path: PathBuf, found: u32, known: u32 },
     #[error(
-        "Data directory {path} has cluster version {found}, which is too old for this corelogd, \
-         and was left unchanged: start all brokers with release 0.4.0, run `corelog cluster \
-         upgrade`, and then install this release again. If the cluster is already upgraded, let \
-         only this broker catch up under 0.4.0."
+        "Data directory {path} has format {found}, from before release 0.2.0, and was left unchanged: migrate its \
+         contents with the script broker/deploy/migrate-early-data from Corelog's repository."
     )]
-    ClusterVersionTooOld { path: PathBuf, found: u16 },
+    EarlyFormat { path: PathBuf, found: u32 },
     #[error(
         "Both copies of the identity in {path}/corelog.meta are damaged: restore that file from \
          a backup, or set `data` to an empty directory."
@@ -179,7 +177,7 @@ impl StartError {
             | Self::MetadataDiskMissing { .. }
             | Self::CopyOfMember { .. }
             | Self::OutdatedCopy { .. } => FatalReason::ForeignDirectory,
-            Self::UnsupportedFormat { .. } | Self::ClusterVersionTooOld { .. } => {
+            Self::UnsupportedFormat { .. } | Self::EarlyFormat { .. } => {
                 FatalReason::UnsupportedFormat
             }
             Self::IdentityDamaged { .. } => FatalReason::IdentityDamaged,

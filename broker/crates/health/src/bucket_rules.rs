@@ -31,8 +31,6 @@ const AWAIT_REPAIR: &str = "wait, and do not run `corelogd restore`: the cluster
 const PUT_BACK_OR_ACCEPT: &str = "find out who deletes or changes its objects; put them back from their \
     older versions and run `corelog bucket verify`, or give these records up with `corelog bucket \
     verify --accept-loss`";
-const UPGRADE_TO_REPAIR: &str = "put the objects back from their older versions, or run `corelog \
-    cluster upgrade`, after which the cluster repairs the bucket";
 
 /// Returns the cluster's tiered storage activity, if the cluster has a bucket. Runs after the disk checks.
 pub fn apply(cx: &mut Evaluation<'_>) -> Option<BucketActivity> {
@@ -116,7 +114,9 @@ fn check_condition(cx: &mut Evaluation<'_>, record: &BucketRecord) {
             );
             (finding, advice)
         }
-        (BucketCondition::Damaged { finding, .. }, _) => (finding, UPGRADE_TO_REPAIR.into()),
+        (BucketCondition::Damaged { finding, .. }, _) => {
+            (finding, "wait for the next inspection, which begins the repair".into())
+        }
         (_, Some(defects)) if defects.has_loss() => (&defects.finding, PUT_BACK_OR_ACCEPT.into()),
         (_, Some(defects)) if record.is_owner() => {
             let summary =

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_controller::{BrokerRecord, LaneRecord};
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::pool::PoolName;
@@ -21,22 +20,6 @@ pub fn apply(cx: &mut Evaluation<'_>) {
     let facts = cx.facts;
     if facts.membership != Membership::Member {
         return;
-    }
-
-    // Pools need a newer cluster version. A broker with existing data refuses to start in this situation, so this
-    // problem can affect only a broker that joined with empty disks.
-    let is_too_old = facts.view.state().settings().version < CLUSTER_VERSION_0_5;
-    if is_too_old && !facts.own_record.options.pools.is_empty() {
-        let summary = format!(
-            "{} has pools, for which the cluster's version is too old",
-            cx.broker(facts.me)
-        );
-        cx.add(
-            Condition::PoolMissing,
-            facts.me,
-            summary,
-            "run `corelog cluster upgrade`, or restart that broker without `pools`",
-        );
     }
 
     for broker in facts.view.brokers_or_single() {

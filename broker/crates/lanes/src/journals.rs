@@ -5,7 +5,6 @@
 
 use corelog_base::io::disk::{DirectoryId, DiskDone};
 use corelog_base::io::time::Monotonic;
-use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_log::{
     Disk, DiskJob, JournalConfig, Log, Logs, RedoJournal, ReplayConfig, ReplayError, ReplayReport,
     replay,
@@ -102,11 +101,9 @@ impl Journals {
         Some(failed)
     }
 
-    /// Creates the journal for this directory, unless it exists or the cluster may still return to a release that would
-    /// ignore it.
+    /// Creates the journal for this directory, unless it exists.
     pub fn open(&mut self, cx: &mut Cx<'_>, directory: DirectoryId) {
-        let is_upgraded = cx.view.state().settings().version > CLUSTER_VERSION_0_5;
-        let Some(bytes) = cx.config.journal_bytes.filter(|_| is_upgraded) else { return };
+        let Some(bytes) = cx.config.journal_bytes else { return };
         if self.get(directory).is_none() {
             let owner = JOURNAL_OWNERS_START + directory.0;
             // All shards check the free space at the same time.

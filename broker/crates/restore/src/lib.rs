@@ -282,7 +282,7 @@ async fn copy_point(
     // offsets of those clusters too, so the offset jump must skip past all of them.
     let claimed = generation.filter(|_| !request.reuses_offsets);
     let offset_jumps =
-        OffsetJumps::new(&metadata, claimed.map_or(0, |own| own.saturating_sub(point.generation)))
+        OffsetJumps::new(claimed.map_or(0, |own| own.saturating_sub(point.generation)))
             .aged(time, request.now);
     let end_of = |partition| partitions.get(&partition).map(|bounds| bounds.next_offset);
     let jumps_in = |lane| offset_jumps.in_lane(&metadata, lane, end_of);
@@ -401,7 +401,7 @@ async fn copy_lanes(
 
         losses.extend_from_slice(lane.losses());
         let jumps = jumps_in(lane.lane());
-        for (partition, jump) in jumps.listed() {
+        for (partition, jump) in &jumps.ranges {
             lane.list_jump(*partition, jump.clone());
         }
         for batch in jumps.batches().chain(journals.mend()?) {

@@ -11,18 +11,14 @@
 use std::ops::Range;
 
 use corelog_base::io::time::Wall;
-use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_controller::State;
 use corelog_controller::topic::Topic;
-use corelog_protocol::batch::{EMPTY_BATCH_OFFSETS_MAX, RECORDS_PER_BATCH_MAX, empty_batch};
+use corelog_protocol::batch::{EMPTY_BATCH_OFFSETS_MAX, empty_batch};
 use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::is_state_topic;
 
 /// Offsets covered by one batch of an offset jump.
-const BATCH_OFFSETS: u32 = 1_000_000_000;
-/// Offsets covered by one batch of an offset jump before cluster version 4. Release 0.4.0 cannot read a batch with a
-/// billion offsets.
-const OLD_BATCH_OFFSETS: u32 = 1_000_000;
+const BATCH_OFFSETS: u64 = 1_000_000_000;
 /// Maximum number of batches for the clusters that may have continued from the same state.
 const CLUSTERS_MAX: u64 = 16;
 /// How fast the jump grows with the age of the state. A partition rarely averages 250,000 records a second.
@@ -33,8 +29,7 @@ const LATE_OFFSETS_PER_MS: u64 = 10;
 /// Maximum number of batches for the age, which bounds the disk space of a jump.
 const AGE_BATCHES_MAX: u64 = 216;
 
-const _: () = assert!(BATCH_OFFSETS <= EMPTY_BATCH_OFFSETS_MAX);
-const _: () = assert!(OLD_BATCH_OFFSETS <= RECORDS_PER_BATCH_MAX);
+const _: () = assert!(BATCH_OFFSETS <= EMPTY_BATCH_OFFSETS_MAX as u64);
 
 /// A batch that a restore or a recovery appends to a lane.
 #[derive(Debug)]
@@ -48,20 +43,13 @@ pub struct NewBatch {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OffsetJumps {
     offsets: u64,
-    cluster_version: u16,
 }
 
 impl OffsetJumps {
     /// Computes the size of the offset jumps. `clusters_before` is the number of clusters that may have continued from
     /// the same state, and 0 means no offset jump.
-    pub fn new(metadata: &State, clusters_before: u64) -> Self {
-        let none = Self { offsets: 0, cluster_version: metadata.settings().version };
-        Self { offsets: clusters_before.min(CLUSTERS_MAX) * none.batch_offsets(), ..none }
-    }
-
-    fn batch_offsets(self) -> u64 {
-        let is_upgraded = self.cluster_version >= CLUSTER_VERSION_0_5;
-        u64::from(if is_upgraded { BATCH_OFFSETS } else { OLD_BATCH_OFFSETS })
+    pub fn new(clusters_before: u64) -> Self {
+        Self { offsets: clusters_before.min(CLUSTERS_MAX) * BATCH_OFFSETS }
     }
 
     /// Lengthens the jumps for a state that was written at `written_at`.
@@ -69,16 +57,16 @@ impl OffsetJumps {
         let age_ms = now.0.saturating_sub(written_at.0).max(0).cast_unsigned();
         let early = age_ms.min(FAST_GROWTH_MS) * OFFSETS_PER_MS;
         let late = age_ms.saturating_sub(FAST_GROWTH_MS).saturating_mul(LATE_OFFSETS_PER_MS);
-        self.lengthened(early.saturating_add(late).min(AGE_BATCHES_MAX * self.batch_offsets()))
+        self.lengthened(early.saturating_add(late).min(AGE_BATCHES_MAX * BATCH_OFFSETS))
     }
 
     /// Lengthens the jumps for a lane whose end offsets are unknown, so that they also cover all its lost offsets.
     pub fn for_lost_lane(self) -> Self {
-        self.lengthened(CLUSTERS_MAX * self.batch_offsets())
+        self.lengthened(CLUSTERS_MAX * BATCH_OFFSETS)
     }
 
     fn lengthened(self, more: u64) -> Self {
-        if self.offsets == 0 { self } else { Self { offsets: self.offsets + more, ..self } }
+        if self.offsets == 0 { self } else { Self { offsets: self.offsets + more } }
     }
 
     /// The number of offsets that an offset jump skips in each affected partition.
@@ -108,31 +96,24 @@ impl OffsetJumps {
                 );
             }
         }
-        LaneJumps { size: self, ranges }
+        LaneJumps { ranges }
     }
 }
 
 /// The offset jumps of one lane.
 #[derive(Debug)]
 pub struct LaneJumps {
-    size: OffsetJumps,
     pub ranges: Vec<(PartitionId, Range<Offset>)>,
 }
 
 impl LaneJumps {
     /// The empty batches that make up the jumps.
     pub fn batches(&self) -> impl Iterator<Item = NewBatch> {
-        let batch_offsets = self.size.batch_offsets();
         self.ranges.iter().flat_map(move |&(partition, Range { start, end })| {
-            (start.0..end.0).step_by(batch_offsets as usize).map(move |first| {
-                let offsets = (end.0 - first).min(batch_offsets) as u32;
+            (start.0..end.0).step_by(BATCH_OFFSETS as usize).map(move |first| {
+                let offsets = (end.0 - first).min(BATCH_OFFSETS) as u32;
                 NewBatch { partition, offsets, body: empty_batch(offsets) }
             })
         })
-    }
-
-    /// The jumps that the lane's checkpoints should list. Release 0.5.0 cannot read such a list.
-    pub fn listed(&self) -> &[(PartitionId, Range<Offset>)] {
-        if self.size.cluster_version > CLUSTER_VERSION_0_5 { &self.ranges } else { &[] }
     }
 }

@@ -1,4 +1,4 @@
-//! The result of comparing this broker with its peers. `control-plane/src/standings.rs` computes it on shard 0.
+//! The result of comparing this broker with its peers. `control-plane/src/degraded/` computes it on shard 0.
 
 use corelog_protocol::ids::BrokerId;
 

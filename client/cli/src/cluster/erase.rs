@@ -6,7 +6,7 @@ use std::time::Duration;
 use corelog::bucket::BucketState;
 use corelog::cluster::Operation;
 use corelog::queue::default_dead_letter_topic;
-use corelog::{Admin, BrokerId, DeletedTopicSummary, LaneId};
+use corelog::{BrokerId, LaneId};
 use corelog_admin::cluster::previews::erasure;
 use corelog_admin::topic::{DeleteTopic, DeletionTarget};
 use corelog_admin::units::{self, millis};
@@ -22,8 +22,6 @@ use crate::operation::{Guarded, Runner, Yes, print_preview};
 /// Maximum time that an erasure may go without progress. At any sensible rate, the largest segment is rewritten within
 /// this time.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// The first cluster version in which deleted topics have a grace period. Older brokers cannot list them.
-const GRACE_PERIOD_VERSION: u16 = 5;
 const CONTINUE: &str = "the erasure continues automatically once all replicas are running and no cleaner is \
     paused; `corelog cluster status --all` shows it";
 
@@ -63,7 +61,7 @@ pub fn delete(
     };
 
     // A deleted topic cannot be searched, and trimmed dead letters may still be in the files of `TOPIC.dead`.
-    let deleted = deleted_topics(admin)?.into_iter().map(|deleted| deleted.name);
+    let deleted = admin.list_deleted_topics()?.into_iter().map(|deleted| deleted.name);
     let live = admin.describe_topic(&own_letters).map(|info| info.name);
     if let Some(name) = deleted.chain(live).find(|name| letter_topics.contains(name)) {
         return Err(copies_in(&name));
@@ -100,11 +98,6 @@ pub fn delete(
         .erase(&erase, PATIENCE, &done, || require_no_copies(&session, &letter_topics, is_erased))
 }
 
-fn deleted_topics(admin: &Admin) -> Result<Vec<DeletedTopicSummary>> {
-    let has_grace_period = admin.cluster()?.cluster_version >= GRACE_PERIOD_VERSION;
-    Ok(if has_grace_period { admin.list_deleted_topics()? } else { Vec::new() })
-}
-
 impl Cluster<'_> {
     /// Erases purged topics from these lanes. If no lane is named, first purges all deleted topics, and then erases all
     /// lanes.
@@ -122,7 +115,7 @@ impl Cluster<'_> {
             false => format!("erased all purged topics from {}", listed("lane", &lanes)),
         };
         let status = self.admin.cluster()?;
-        let deleted = deleted_topics(self.admin)?;
+        let deleted = self.admin.list_deleted_topics()?;
         let names = units::listed("topic", deleted.iter().map(|topic| &topic.name));
         let mut preview = Preview::default();
         let mut purged = Vec::new();

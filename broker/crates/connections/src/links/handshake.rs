@@ -191,7 +191,7 @@ impl Links {
     fn claim(&self, cx: &Cx<'_>) -> PeerClaim {
         let is_claiming = self.claims_from.is_some_and(|from| cx.now.monotonic >= from);
         match (is_claiming && cx.view.version() == 0, cx.config.accepts_lost_files) {
-            (false, _) if cx.view.state().has_minimum_version() => PeerClaim::HasData,
+            (false, _) if !cx.view.state().lanes().is_empty() => PeerClaim::HasData,
             (false, _) => PeerClaim::None,
             (true, false) => PeerClaim::Empty,
             (true, true) => PeerClaim::EmptyAcceptingLoss,

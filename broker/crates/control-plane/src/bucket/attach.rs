@@ -65,7 +65,6 @@ struct Claimant {
     attempt: u64,
     consent: Consent,
     roots: BTreeMap<LaneFolder, ObjectRef>,
-    may_repair: bool,
     /// The founder id to use if the cluster has never had a bucket.
     new_founder: ClusterId,
 }
@@ -189,7 +188,6 @@ impl Attachment {
                     attempt,
                     consent: *consent,
                     roots: self.roots.since(*since),
-                    may_repair: run.may_repair(),
                     new_founder: ClusterId(run.cx.random.next_u64().into()),
                 };
                 Ok(Stage::Claiming(Job::new(async move {
@@ -222,12 +220,11 @@ impl Claimant {
     async fn claim(&self, bucket: &Bucket) -> Result<Claim, String> {
         let (writer, claim) = self.next_claim(bucket).await.map_err(|error| error.to_string())?;
         let takes_over = self.consent == Consent::TakeOver;
-        let may_lack_objects = takes_over && self.may_repair;
         match writer {
             LastWriter::Foreign => return Err(IS_FOREIGN.into()),
             LastWriter::Successor if !takes_over => return Err(HAS_SUCCESSOR.into()),
             LastWriter::Unknown if !takes_over => return Err(LACKS_CLAIM.into()),
-            LastWriter::None if self.record.generation > 0 && !may_lack_objects => {
+            LastWriter::None if self.record.generation > 0 && !takes_over => {
                 return Err(IS_EMPTY.into());
             }
             _ => {}

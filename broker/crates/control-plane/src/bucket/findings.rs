@@ -35,15 +35,11 @@ impl Findings {
                     "the lost objects are back",
                 ));
             }
-            return of_earlier_points(run, report);
+            return of_earlier_points(report);
         }
 
         let objects: BTreeSet<u64> =
             report.defects.iter().map(|defect| defect.object.nonce).collect();
-        if !run.may_repair() {
-            return before_upgrade(report, objects);
-        }
-
         let mut is_lost = !objects.is_empty() && report.defects.iter().all(|defect| defect.is_lost);
         if is_lost {
             let since = earlier
@@ -84,8 +80,8 @@ pub fn needing_repair(run: &Run<'_, '_>, reason: &str) -> Defects {
     defects
 }
 
-fn of_earlier_points(run: &Run<'_, '_>, report: &Report) -> BucketCondition {
-    let Some(point) = report.incomplete_point.filter(|_| run.may_repair()) else {
+fn of_earlier_points(report: &Report) -> BucketCondition {
+    let Some(point) = report.incomplete_point else {
         return BucketCondition::Intact;
     };
     let finding = format!(
@@ -97,13 +93,6 @@ fn of_earlier_points(run: &Run<'_, '_>, report: &Report) -> BucketCondition {
         objects: report.earlier_defects.clone(),
         ..Defects::default()
     })
-}
-
-fn before_upgrade(report: &Report, objects: BTreeSet<u64>) -> BucketCondition {
-    // If the newest restore point is missing, add a placeholder, because an empty list of objects means that the claim
-    // is missing.
-    let objects = objects.into_iter().chain(report.lacks_newest_point.then_some(0)).collect();
-    BucketCondition::Damaged { finding: recorded_text(&describe_objects(report)), objects }
 }
 
 fn describe_objects(report: &Report) -> String {

@@ -179,12 +179,7 @@ impl Inspections {
             ClaimState::Present if !is_emptied => None,
             ClaimState::Present | ClaimState::Rewritten => {
                 let defects = needing_repair(run, "the cluster's claim was missing, and is back");
-                let condition = if run.may_repair() {
-                    BucketCondition::Defective(defects)
-                } else {
-                    BucketCondition::Unchecked
-                };
-                Some(recording(run, result(run, condition)))
+                Some(recording(run, result(run, BucketCondition::Defective(defects))))
             }
             _ => None,
         }
@@ -471,8 +466,8 @@ fn is_due(run: &Run<'_, '_>) -> bool {
         .max(settings.point_interval_ms);
     let interval_ms = match record.inspections.condition {
         BucketCondition::Unchecked => 0,
-        // This condition was recorded before the cluster was upgraded to support repairs, so inspect again immediately.
-        BucketCondition::Damaged { .. } if run.may_repair() => 0,
+        // Release 0.4.0 recorded defective objects like this, and only a new inspection begins their repair.
+        BucketCondition::Damaged { .. } => 0,
         _ if is_damaged(record) => interval_ms.min(DAMAGED_INTERVAL_MS_MAX),
         _ => interval_ms,
     };
@@ -489,9 +484,6 @@ fn inspection(
     controls: &Rc<Controls>,
 ) -> Inspection {
     let record = run.record;
-    // When a pack's loss was accepted under release 0.4.0, any of its records that were still on disk were uploaded
-    // again. Only then was the bucket declared intact. Such a pack therefore needs no repair.
-    controls.trusts_accepted.set(!run.may_repair() && record.may_evict());
     Inspection {
         bucket: run.bucket(),
         claim: run.claim(),

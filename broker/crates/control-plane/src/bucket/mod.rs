@@ -21,7 +21,6 @@ mod roots;
 
 use attach::{Attachment, OwnProbe};
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_controller::bucket::{
     BUCKET_TEXT_BYTES_MAX, BucketChange, BucketRecord, BucketRole, Defects,
 };
@@ -97,6 +96,9 @@ impl Controller {
         let mut requests = KeeperRequests::default();
         let is_leading = self.is_leading() && !self.has_failed() && !is_stopping;
         let state = self.metadata.state();
+        if state.is_too_old() {
+            return requests;
+        }
 
         if is_leading && cx.now.monotonic >= self.keeper.attach_at && awaits_own_bucket(cx, state) {
             self.keeper.attach_at = cx.now.monotonic + ATTACH_PAUSE;
@@ -181,11 +183,6 @@ impl<'a> Run<'a, '_> {
     fn claim(&self) -> Claim {
         let BucketRecord { generation, founder, .. } = *self.record;
         Claim { generation, owner: self.cx.config.cluster, founder, attempt: 0 }
-    }
-
-    /// Whether all brokers support the repair messages and formats.
-    fn may_repair(&self) -> bool {
-        self.state.settings().version >= CLUSTER_VERSION_0_5
     }
 
     fn defects(&self) -> Option<&'a Defects> {

@@ -25,7 +25,7 @@ pub(super) struct Roots {
 impl Roots {
     pub fn ask(&mut self, run: &mut Run<'_, '_>, is_awaited: bool) {
         let interval = if is_awaited { HURRIED_INTERVAL } else { INTERVAL };
-        if !run.may_repair() || run.now() < self.asked_at + interval {
+        if run.now() < self.asked_at + interval {
             return;
         }
 
@@ -52,9 +52,7 @@ impl Roots {
     /// A lane that has not responded to any request sent since this time.
     pub fn silent_lane(&self, run: &Run<'_, '_>, since: Monotonic) -> Option<LaneId> {
         let mut lanes = run.state.lanes().iter().map(|lane| lane.id);
-        lanes.find(|lane| {
-            run.may_repair() && self.reports.get(lane).is_none_or(|(at, _)| *at < since)
-        })
+        lanes.find(|lane| self.reports.get(lane).is_none_or(|(at, _)| *at < since))
     }
 
     /// The lanes' roots, taken from responses to the requests that were sent since this time.

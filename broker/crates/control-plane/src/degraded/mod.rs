@@ -1,5 +1,7 @@
-//! Detects slow and flapping brokers. They count as unfit, so they get no leaderships while another broker can take them.
+//! Compares this broker with its peers, and detects unfit brokers. They get no leaderships while another broker can take
+//! them.
 //!
+//! - A broker with a **wrong clock**, or without access to the bucket, finds out from its peers' `standings`.
 //! - A **slow** broker finds out by itself. Once a second, each broker tells the others the delays of its CPU, disk and
 //!   network, and compares its own with theirs (`slowness`).
 //! - A **flapping** broker has failed repeatedly, and waits longer each time before it leads again (`failures`). A broker
@@ -12,22 +14,26 @@
 mod failures;
 mod peer;
 mod slowness;
+mod standings;
 
 use std::collections::BTreeMap;
 
 use corelog_base::codec::{self, DecodeError, Reader, Writer, fields, variants};
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::limits::{CLUSTER_VERSION_0_5, DETECT_MS_DEFAULT, GROUP_TICK_MS};
+use corelog_base::limits::{DETECT_MS_DEFAULT, GROUP_TICK_MS};
 use corelog_health::report::{Fault, SlowCause};
 use corelog_protocol::ids::BrokerId;
 use corelog_step::Cx;
 use corelog_step::delays::DelaySample;
+use corelog_step::fitness::Fitness;
 
 use self::failures::{Flapping, RecentFailures};
 use self::peer::Peer;
 use self::slowness::{Delays, Diagnosis, Slowness};
+use self::standings::{OwnStanding, Standing};
 
-/// Signals share a frame kind with the standings and the health reports.
+/// Signals share a frame kind with the health reports, whose format numbers start at 1.
+const STANDING_FORMAT: u8 = 0x80;
 const FORMAT: u8 = 0x81;
 /// Ticks of the metadata group between two probes (200 ms), and between two samples (1 s).
 const PROBE_TICKS: u64 = 200 / GROUP_TICK_MS;
@@ -53,6 +59,8 @@ pub enum Signal {
     Delays(Delays),
     /// The sender is shutting down in an orderly way, so its absence is no failure.
     Stopping,
+    /// Has a format of its own on the wire.
+    Standing(Standing),
 }
 
 variants!(Signal {
@@ -60,6 +68,7 @@ variants!(Signal {
     2 => Echo { sent_at_ns },
     3 => Delays(delays),
     4 => Stopping,
+    5 => Standing(standing),
 });
 fields!(Delays {
     cpu(read_delay, write_delay),
@@ -77,10 +86,16 @@ fn write_delay(writer: &mut Writer, delay: &Option<Nanos>) {
 
 impl Signal {
     pub fn encode(&self) -> Vec<u8> {
-        codec::encode(FORMAT, &0_u8, self)
+        match self {
+            Self::Standing(standing) => codec::encode_value(STANDING_FORMAT, standing),
+            _ => codec::encode(FORMAT, &0_u8, self),
+        }
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        if let Ok((_, mut reader)) = Reader::new(bytes, STANDING_FORMAT) {
+            return reader.get().map(Self::Standing);
+        }
         codec::decode::<u8, Self>(FORMAT, bytes).map(|(_, signal)| signal)
     }
 }
@@ -93,6 +108,9 @@ pub struct DegradedBrokers {
     shards: DelaySample,
     slowness: Slowness,
     own_failures: RecentFailures,
+    pub own_standing: OwnStanding,
+    /// The tick at which the next standing is sent.
+    standing_due: u64,
 }
 
 impl DegradedBrokers {
@@ -109,6 +127,7 @@ impl DegradedBrokers {
             Signal::Echo { sent_at_ns } => peer.on_round_trip(now - Monotonic(sent_at_ns)),
             Signal::Delays(delays) => peer.on_delays(delays),
             Signal::Stopping => peer.on_stopping(),
+            Signal::Standing(standing) => peer.on_standing((standing, now)),
         }
         None
     }
@@ -120,13 +139,14 @@ impl DegradedBrokers {
         }
     }
 
-    /// Called on each tick of the metadata group. Returns the signal to send to all other brokers, if one is due.
-    pub fn on_tick(&mut self, cx: &Cx<'_>) -> Option<Signal> {
-        if !are_signals_exchanged(cx) {
-            // Otherwise the worst delays since startup would all count in the first second after the upgrade.
-            self.shards = DelaySample::default();
-            return None;
-        }
+    /// Sends this broker's standing without delay. The other broker may have restarted, and cannot expire anything
+    /// until it has received its peers' standings.
+    pub fn on_link_up(&mut self) {
+        self.standing_due = 0;
+    }
+
+    /// Called on each tick of the metadata group. Returns the signals to send to all other brokers.
+    pub fn on_tick(&mut self, cx: &Cx<'_>) -> (Vec<Signal>, Fitness) {
         let now = cx.now.monotonic;
         let state = cx.view.state();
         self.peers.retain(|broker, _| !state.is_removed(*broker));
@@ -141,15 +161,28 @@ impl DegradedBrokers {
             peer.on_tick(silent_ticks_max, has_majority, now);
         }
 
-        // A tick sends only one signal, so the samples are offset from the probes by one tick.
+        let mut signals = Vec::new();
         if self.ticks.is_multiple_of(PROBE_TICKS) {
-            Some(Signal::Probe { sent_at_ns: now.0 })
+            signals.push(Signal::Probe { sent_at_ns: now.0 });
         } else if self.ticks % SAMPLE_TICKS == 1 {
             self.take_sample(now);
-            Some(Signal::Delays(self.slowness.means()))
-        } else {
-            None
+            signals.push(Signal::Delays(self.slowness.means()));
         }
+
+        let members = || self.peers.iter().filter(|(broker, _)| cx.view.broker(**broker).is_some());
+        let is_degraded = self.own_problem(now).is_some();
+        let peers: Vec<_> = members().map(|(_, peer)| peer).collect();
+        let (standing, mut fitness) = self.own_standing.on_tick(cx, &peers, is_degraded);
+        let unfit = members().filter(|(_, peer)| {
+            peer.flapping(now).is_some() || peer.standing().is_some_and(|(it, _)| it.is_unfit)
+        });
+        fitness.unfit.extend(unfit.map(|(broker, _)| *broker));
+
+        if self.ticks >= self.standing_due {
+            self.standing_due = self.ticks + SAMPLE_TICKS;
+            signals.push(Signal::Standing(standing));
+        }
+        (signals, fitness)
     }
 
     fn take_sample(&mut self, now: Monotonic) {
@@ -186,7 +219,7 @@ impl DegradedBrokers {
     }
 
     /// The other brokers that have crashed or become unreachable repeatedly.
-    pub fn flapping_peers(&self, now: Monotonic) -> impl Iterator<Item = (BrokerId, Flapping)> {
+    fn flapping_peers(&self, now: Monotonic) -> impl Iterator<Item = (BrokerId, Flapping)> {
         self.peers.iter().filter_map(move |(broker, peer)| Some((*broker, peer.flapping(now)?)))
     }
 
@@ -230,11 +263,4 @@ impl DegradedBrokers {
 /// Reports and metrics use 0 for a delay that is unknown.
 fn micros(delay: Option<Nanos>) -> u64 {
     delay.map_or(0, |delay| delay.0 / 1_000)
-}
-
-/// Brokers of release 0.5.0 would mistake a signal for a health report. A new cluster has no version yet, but needs
-/// its round trips measured, because a `detect_ms` that is too short can keep it from ever forming.
-pub fn are_signals_exchanged(cx: &Cx<'_>) -> bool {
-    let state = cx.view.state();
-    state.settings().version > CLUSTER_VERSION_0_5 || state.lanes().is_empty()
 }

@@ -1,4 +1,4 @@
-//! What this broker has observed of another one: its round trips, and its crashes and silences.
+//! What this broker has observed of another one: its standing, its round trips, and its crashes and silences.
 
 use std::collections::VecDeque;
 
@@ -6,6 +6,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 
 use super::failures::{Flapping, RecentFailures};
 use super::slowness::Delays;
+use super::standings::Received;
 
 /// A link is judged by this many samples, one per second.
 const LINK_SAMPLES: usize = 10;
@@ -14,6 +15,8 @@ const LINK_SAMPLES: usize = 10;
 pub struct Peer {
     presence: Presence,
     failures: RecentFailures,
+    /// The latest standing, and the one before it as a second sample of the broker's clock.
+    standings: [Option<Received>; 2],
     /// The mean delays that the broker has last reported.
     delays: Delays,
     /// The round trips since the last sample.
@@ -97,6 +100,18 @@ impl Peer {
 
     pub fn flapping(&self, now: Monotonic) -> Option<Flapping> {
         self.failures.flapping(now)
+    }
+
+    pub fn on_standing(&mut self, received: Received) {
+        self.standings = [Some(received), self.standings[0]];
+    }
+
+    pub fn standing(&self) -> Option<Received> {
+        self.standings[0]
+    }
+
+    pub fn standings(&self) -> impl Iterator<Item = Received> {
+        self.standings.into_iter().flatten()
     }
 
     pub fn on_delays(&mut self, delays: Delays) {

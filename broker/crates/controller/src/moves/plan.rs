@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_base::codec::{fields, variants};
-use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_protocol::ids::{LaneId, PartitionId, TopicId};
 use corelog_protocol::message::{
     CleanupPolicy, MOVE_PARTITIONS_MAX, MOVES_MAX, MOVING_PARTITIONS_MAX,
@@ -38,7 +37,6 @@ pub enum Destination {
 /// Why partitions cannot be moved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MoveError {
-    UpgradeRequired,
     UnknownLane,
     TooMany,
     UnknownTopic,
@@ -72,9 +70,6 @@ impl Selection {
     /// # Errors
     /// The reason why some partition cannot be moved.
     pub fn plan(&self, state: &State) -> Result<Vec<Route>, MoveError> {
-        if state.settings().version <= CLUSTER_VERSION_0_5 {
-            return Err(MoveError::UpgradeRequired);
-        }
         let new_lane = LaneId(state.lanes().len() as u32 + 1);
 
         // As for a new topic, spread the selected partitions first, and break ties by the lanes' total partition counts.

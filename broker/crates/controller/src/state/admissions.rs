@@ -54,7 +54,8 @@ impl State {
         if known == Some(incarnation) {
             return Outcome::Applied;
         }
-        if !self.has_minimum_version() || known.is_none() && !self.is_removed(id) {
+        // A stored command must have the outcome that it had under its cluster version.
+        if self.settings.version < 3 || known.is_none() && !self.is_removed(id) {
             return Outcome::Invalid;
         }
 

@@ -142,7 +142,7 @@ impl State {
         self.settings.version >= CLUSTER_VERSION_MIN
     }
 
-    /// Whether the cluster was created by a release before 0.4.0 and has not finished upgrading.
+    /// Whether the cluster has the version of a release before 0.6.0, and waits for its brokers to raise it.
     pub fn is_too_old(&self) -> bool {
         !self.lanes.is_empty() && !self.has_minimum_version()
     }

@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use corelog_base::account::Account;
 use corelog_base::io::time::Wall;
-use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_protocol::ids::{PartitionId, TopicId};
 
 use super::shares::Item;
@@ -93,11 +92,6 @@ impl State {
     /// The [`Topic::generation`] that the latest undelete assigned, or 0 if there has been none.
     pub fn last_undelete(&self) -> u32 {
         self.last_undelete
-    }
-
-    /// Whether the cluster version allows a grace period.
-    pub fn keeps_deleted_topics(&self) -> bool {
-        self.settings.version > CLUSTER_VERSION_0_5
     }
 
     /// Builds the command that purges these topics. It spares a topic that is undeleted and deleted again before the

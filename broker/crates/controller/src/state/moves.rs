@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use corelog_base::codec::{DecodeError, Reader};
-use corelog_base::limits::{CLUSTER_VERSION_0_5, CONFIG_BYTES_MAX};
+use corelog_base::limits::CONFIG_BYTES_MAX;
 use corelog_protocol::ids::{Epoch, LaneId, PartitionId, TopicId};
 use corelog_protocol::message::{MOVES_MAX, MOVING_PARTITIONS_MAX};
 
@@ -53,7 +53,8 @@ impl State {
         for (index, route) in routes.iter().enumerate().take(MOVES_MAX + 1) {
             moves.set(Move::new(self.version, index, route.clone()));
         }
-        if self.settings.version <= CLUSTER_VERSION_0_5 || !self.are_moves_consistent(&moves) {
+        // A stored command must have the outcome that it had under its cluster version.
+        if self.settings.version < 5 || !self.are_moves_consistent(&moves) {
             return Outcome::Invalid;
         }
         self.moves = moves;

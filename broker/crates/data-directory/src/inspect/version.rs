@@ -4,10 +4,10 @@
 
 use std::path::PathBuf;
 
-use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_controller::raft::{LogReplay, Payload};
 use corelog_controller::{Command, State};
 use corelog_protocol::ids::LaneId;
+use corelog_protocol::message::TRANSACTIONS_TOPIC;
 
 use super::lane::{Lane, LaneFiles};
 use super::read_manifest;
@@ -17,19 +17,16 @@ use crate::{ConfigError, StartError, recover};
 
 /// Checks the locked directories of one broker. Missing or unreadable metadata passes the check, because later steps
 /// report or repair that problem.
-pub fn check_cluster_version(paths: &[PathBuf], has_pools: bool) -> Result<(), StartError> {
+pub fn check_cluster_version(paths: &[PathBuf]) -> Result<(), StartError> {
     let Some((path, state)) = find_metadata(paths)? else { return Ok(()) };
 
-    let found = state.settings().version;
-    if state.is_too_old() {
-        return Err(StartError::ClusterVersionTooOld { path, found });
-    }
-    if has_pools && !state.lanes().is_empty() && found < CLUSTER_VERSION_0_5 {
-        let sentence = format!(
-            "`pools` needs cluster version {CLUSTER_VERSION_0_5}, and the data has {found}: \
-                     start without pools, run `corelog cluster upgrade`, and then add them."
-        );
-        return Err(ConfigError(sentence).into());
+    // Before transactions existed, a user's topic could have this name. Its records would be read as their state.
+    if state.settings().version < 2 && state.topic(TRANSACTIONS_TOPIC).is_some() {
+        return Err(ConfigError(format!(
+            "Data directory {} has a topic named {TRANSACTIONS_TOPIC}, which is now reserved, and was left \
+             unchanged: copy its records and delete it under release 0.2.0.",
+            path.display()
+        )).into());
     }
     Ok(())
 }

@@ -143,7 +143,7 @@ impl OfflineLog {
 
     pub fn append_jumps(&mut self, jumps: &LaneJumps) -> Result<(), OfflineError> {
         jumps.batches().try_for_each(|batch| self.append(&batch))?;
-        while !self.call(|log, io| log.list_jumps(io, jumps.listed())) {
+        while !self.call(|log, io| log.list_jumps(io, &jumps.ranges)) {
             self.next_event()?;
         }
         Ok(())

@@ -118,7 +118,7 @@ impl Survivors {
 impl Survivor {
     fn read(paths: Vec<PathBuf>, accepts_lost_files: bool) -> Result<Self, StartError> {
         let inspection = Inspection::read(&paths)?;
-        check_cluster_version(&paths, false)?;
+        check_cluster_version(&paths)?;
         let listed = directories::read_all(&paths)?;
         let no_metadata = || {
             let named: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();

@@ -19,7 +19,6 @@ use corelog_runtime::{
 };
 use rustix::io::Errno;
 
-use super::devices::is_in_journal_folder;
 use super::open_file::OpenFile;
 use super::pacing::PacedFile;
 use crate::executor::core::{Core, Life};
@@ -96,14 +95,7 @@ async fn carry_out(core: &Core, request: DiskRequest) -> Outcome {
         }
         DiskRequest::MakeFolder { path: disk_path } => {
             let root = core.with(|inner| inner.disks.directory(disk_path.directory));
-            blocking(core, move || {
-                // An older release would ignore a journal, so it must refuse the directory from now on.
-                if is_in_journal_folder(&disk_path) {
-                    identity::raise_format(&root)?;
-                }
-                make_folder(&root, &disk_path.relative)
-            })
-            .await?;
+            blocking(core, move || make_folder(&root, &disk_path.relative)).await?;
             Ok(DiskDone::Done)
         }
         DiskRequest::SyncFolder { path: disk_path } => {

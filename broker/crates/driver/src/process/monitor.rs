@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::{CLUSTER_VERSION_0_5, CLUSTER_VERSION_0_7};
+use corelog_base::limits::CLUSTER_VERSION_0_7;
 use corelog_controller::view::View;
 use corelog_health::observation::Depth;
 use corelog_health::report::{Fault, Membership};
@@ -183,15 +183,11 @@ impl Monitor {
             report.faults.extend(self.audit.fault());
         }
 
-        // Older brokers would reject a report that contains these faults. They are therefore shown only on this
-        // broker until the cluster is upgraded.
-        let mut new_faults = disk_faults;
-        new_faults.extend(results.log_losses.fault());
-        let version = facts.view.state().settings().version;
-        if version > CLUSTER_VERSION_0_5 {
-            report.faults.append(&mut new_faults);
-        }
-        if version < CLUSTER_VERSION_0_7 {
+        report.faults.extend(disk_faults.into_iter().chain(results.log_losses.fault()));
+        // Brokers of release 0.6.0 would reject a report that contains the newer faults. These are therefore shown only
+        // on this broker until the cluster is upgraded.
+        let mut new_faults = Vec::new();
+        if facts.view.state().settings().version < CLUSTER_VERSION_0_7 {
             new_faults.extend(report.faults.extract_if(.., |fault| fault.needs_version_6()));
         }
         report.truncate();

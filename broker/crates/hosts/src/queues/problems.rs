@@ -1,7 +1,6 @@
 //! Monitors one queue for the problems that the health check reports.
 
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_controller::Topic;
 use corelog_coordinator::queue::{Context, Queue};
 use corelog_health::report::Fault;
@@ -66,8 +65,7 @@ impl Problems {
         if self.out_of_memory_since.is_some_and(|since| since + OUT_OF_MEMORY_AFTER <= now) {
             let (name, topic) = (name.into(), topic.name.clone());
             let records = self.unread_count;
-            // A 0.4.0 broker would drop the whole report if the report included the record count.
-            if records > 0 && cx.view.state().settings().version >= CLUSTER_VERSION_0_5 {
+            if records > 0 {
                 faults.push(Fault::QueueHoldsBack { name, topic, index, records });
             } else {
                 faults.push(Fault::QueueOutOfMemory { name, topic, index });

@@ -34,7 +34,7 @@ impl Lane {
             begun.filter(|plan| plan.epoch == epoch).unwrap_or_else(|| self.plan_jumps(cx, epoch));
         if plan.end.is_none()
             && self.append_jumps(cx, &plan.jumps).is_some()
-            && self.log.list_jumps(&mut cx.io(), plan.jumps.listed())
+            && self.log.list_jumps(&mut cx.io(), &plan.jumps.ranges)
         {
             plan.end = Some(self.log.next_lsn());
         }
@@ -46,8 +46,7 @@ impl Lane {
 
     fn plan_jumps(&self, cx: &Cx<'_>, epoch: Epoch) -> LossJumps {
         let metadata = cx.view.state();
-        let size =
-            OffsetJumps::new(metadata, 1).aged(self.log.recovered_append_time(), cx.now.wall);
+        let size = OffsetJumps::new(1).aged(self.log.recovered_append_time(), cx.now.wall);
         tracing::error!(
             lane = self.id.0,
             skipped_offsets = size.offsets(),

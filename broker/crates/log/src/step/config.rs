@@ -77,13 +77,6 @@ pub struct BucketAccess {
     /// Identifies the bucket and any copies of it.
     pub founder: ClusterId,
     pub may_evict: bool,
-    /// Whether a lane checkpoint may list the times of evicted batches. True once all brokers can read that format.
-    pub may_list_times: bool,
-    /// Whether roots may be repaired. A repair relies on certain formats for roots and lane checkpoints, so this is
-    /// true only once all brokers can read those formats.
-    pub may_repair: bool,
-    /// Whether trimmed records may be kept for the next restore point. True once all brokers can read that format.
-    pub may_keep_trimmed: bool,
     /// The attempt that produced the newest restore point, if it is still known.
     pub stored_attempt: Option<u64>,
     pub repair: Option<Arc<RepairRequest>>,

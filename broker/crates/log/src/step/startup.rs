@@ -1,6 +1,7 @@
 //! Delays expiry after a startup, because a clock that is ahead looks the same as downtime.
 
 use corelog_base::io::time::{Monotonic, Nanos, Now};
+use corelog_base::limits::CLOCKS_APART_MS_MAX;
 
 /// Longest pause that counts as downtime, in ms. After a restart, a leader cannot tell whether it was down for a long
 /// time or whether its clock is ahead, so it treats any longer pause as a clock jump.
@@ -29,6 +30,23 @@ impl Startup {
             age_ms.max(pause_ms) > CORRECTION_MS_MAX
                 && now < at + Nanos::from_millis(age_ms.min(CORRECTION_MS_MAX))
         });
-        if is_in_doubt { age_ms.saturating_add(DOWNTIME_MS_MAX.cast_unsigned()) } else { age_ms }
+        let lead_ms_max = match is_in_doubt {
+            true => DOWNTIME_MS_MAX,
+            // A leader's clock may be this far ahead of the others' without being noticed.
+            false if age_ms > CORRECTION_MS_MAX => CLOCKS_APART_MS_MAX,
+            false => 0,
+        };
+        age_ms.saturating_add(lead_ms_max.cast_unsigned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_retention_allows_for_a_clock_that_is_slightly_ahead() {
+        let safe = |age_ms| Startup::safe_age_ms(None, age_ms, Monotonic(0));
+        assert_eq!([safe(1_000), safe(86_400_000)], [1_000, 86_410_000]);
     }
 }

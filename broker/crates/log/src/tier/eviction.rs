@@ -47,12 +47,7 @@ pub fn due<'a>(
 }
 
 /// Advances the local starts in `image` past offsets that have been read back.
-pub fn evict(
-    log: LogView<'_>,
-    image: &mut TierImage,
-    access: &BucketAccess,
-    verified: OffsetRanges,
-) {
+pub fn evict(log: LogView<'_>, image: &mut TierImage, verified: OffsetRanges) {
     for (id, offsets) in verified.into_iter().filter(|(_, offsets)| !offsets.is_empty()) {
         // The topic may have been deleted or altered during the read-back.
         let is_evicted = |partition: &&Partition| {
@@ -64,8 +59,8 @@ pub fn evict(
             continue;
         };
 
-        let times = evicted_times::after_eviction(log.segments, partition, listed, offsets.end);
-        listed.evicted_times = times.filter(|_| access.may_list_times);
+        listed.evicted_times =
+            evicted_times::after_eviction(log.segments, partition, listed, offsets.end);
         listed.local_start = offsets.end;
     }
 }

@@ -440,9 +440,8 @@ impl Scan {
         let follows_hole = destination == Destination::RemoteLog
             && header.base_offset > remote_log_end
             && header.base_offset.0 <= cx.tail.housekeeping.compacted_end(partition);
-        let may_repair = cx.common.config.bucket.as_ref().is_some_and(|access| access.may_repair);
         let is_between_packs = self.remote_log.open.end_of(partition).is_none();
-        if follows_hole && may_repair && (is_between_packs || self.image.has_spare_holes()) {
+        if follows_hole && (is_between_packs || self.image.has_spare_holes()) {
             self.image.add_hole(partition, remote_log_end..header.base_offset);
         }
 
@@ -504,23 +503,16 @@ impl Scan {
         lane: LaneId,
         generation: u64,
         log: LogView<'_>,
-        access: &BucketAccess,
         starts: LogStarts,
         now: Wall,
     ) -> impl Future<Output = Result<Uploaded, BucketError>> + use<> {
         let aborted = self.aborted_ranges(&log.tail.transactions);
         let open = log.open_transactions(&self.image);
-        let may_repair = access.may_repair;
 
         async move {
             let mut root = self.upload.load_root(self.image.root, generation).await?;
             self.extend_catalogs(&mut root, &aborted, &starts).await?;
-            // `root.open` may be written only from cluster version 4 on, which is what `may_repair` indicates. A broker
-            // that is starting up may not know the cluster version yet, but if the root already has the field, the
-            // version must be high enough.
-            if may_repair || root.open.is_some() {
-                root.open = Some(open);
-            }
+            root.open = Some(open);
 
             let Self { goal, mut image, mut upload, position, .. } = self;
             match (&goal, &mut image.renewal) {

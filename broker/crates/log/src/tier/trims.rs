@@ -79,7 +79,7 @@ pub fn next_starts(
         // The broker is starting up, and does not know of the bucket yet.
         return NextStarts { starts: last.cloned(), freed_early: None };
     };
-    if access.generation.is_none() || last.is_none() && !access.may_keep_trimmed {
+    if access.generation.is_none() {
         return NextStarts::default();
     }
 

@@ -84,7 +84,7 @@ pub struct Controls {
     /// Whether the sweep may delete objects. Checked before each delete request.
     pub may_delete: Cell<bool>,
     /// If set, a pack that was accepted as lost does not count as a defect, even before a repair has examined it.
-    pub trusts_accepted: Cell<bool>,
+    pub trusts_accepted: bool,
     /// Nonces of the objects that have had a defect. Every inspection reads these objects, and adds any newly found
     /// defective objects to the set.
     pub suspects: RefCell<BTreeSet<u64>>,
@@ -186,7 +186,7 @@ pub async fn first_defect(
     bucket: &Bucket,
     roots: &BTreeMap<LaneFolder, ObjectRef>,
 ) -> Result<Option<Defect>, BucketError> {
-    let controls = Controls { trusts_accepted: true.into(), ..Controls::default() };
+    let controls = Controls { trusts_accepted: true, ..Controls::default() };
     for (folder, root) in roots {
         let mut survey = Survey::new(bucket, &controls, *folder).await?;
         survey.visit_root(*root, Depth::Index).await?;

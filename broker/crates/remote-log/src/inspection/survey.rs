@@ -132,7 +132,7 @@ impl<'a> Survey<'a> {
         // repair first uploads any of the pack's records that are still on disk.
         let is_lost = |pack: &PackRef| root.unreadable.contains(&pack.object.id.nonce);
         let is_given_up = |pack: &PackRef| {
-            bucket.is_given_up(pack.object) && (is_lost(pack) || controls.trusts_accepted.get())
+            bucket.is_given_up(pack.object) && (is_lost(pack) || controls.trusts_accepted)
         };
 
         // The pages are needed only to read the packs and to report the records of a missing pack.

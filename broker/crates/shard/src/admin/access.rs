@@ -7,7 +7,7 @@ use corelog_api::{AdminRequest, Refusal};
 use corelog_controller::Change;
 use corelog_controller::access::{AccessTable, Credentials};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::access::{Permission, Quota, QuotaEntity, QuotaKind};
+use corelog_protocol::access::{Permission, QuotaEntity};
 use corelog_protocol::message::{
     ACCESS_ENTRY_BYTES_MAX, ACCESS_PAGE_MAX, AccessChange, AccessDescribe, AccessDescribeReply,
     AccessEdit, AccessQuestion, AccessSubject, AdminCall, UserInfo,
@@ -25,11 +25,6 @@ const DENY_OF_PARTIAL_SUBJECT: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "this Deny would probably stop no client: name the whole subject, with its CN first, like \
      CN=shop,OU=prod,O=acme; if this is the whole subject, set `tls.principal = \"DEFAULT\"` to confirm it",
-);
-
-const CPU_QUOTA_NEEDS_UPGRADE: Refusal = Refusal::new(
-    ErrorCode::UpgradeRequired,
-    "the cpu-percent quota needs cluster version 4: see `corelog cluster upgrade`",
 );
 
 /// Rejects a request about users or ACL rules if the cluster has no cluster key, regardless of the state of the
@@ -52,18 +47,6 @@ pub(crate) fn change(cx: &Cx<'_>, change: AccessChange) -> Result<Change, Refusa
     table(cx)?;
     change.edits.iter().try_for_each(|edit| check_certificate_name(cx, edit))?;
 
-    // A broker running an earlier release would be unable to read the command.
-    let is_of_version_4 = |edit: &AccessEdit| {
-        use QuotaKind::CpuPercent;
-        matches!(
-            edit,
-            AccessEdit::SetQuota(Quota { kind: CpuPercent, .. })
-                | AccessEdit::RemoveQuota { kind: CpuPercent, .. }
-        )
-    };
-    if cx.view.state().settings().version < 4 && change.edits.iter().any(is_of_version_4) {
-        return Err(CPU_QUOTA_NEEDS_UPGRADE);
-    }
     Ok(Change::Access { edits: change.edits, now: cx.now.wall })
 }
 

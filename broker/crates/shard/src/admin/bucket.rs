@@ -2,7 +2,6 @@
 //! rejects one. So common mistakes are detected here, where the error can say what to do next.
 
 use corelog_api::Refusal;
-use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_controller::bucket::{
     BucketChange, BucketCondition, BucketRecord, BucketSettings, DefectStage,
 };
@@ -40,19 +39,11 @@ const NO_CLAIM: Refusal = invalid(
      then run `corelog bucket attach URL --take-over`",
 );
 
-const NEEDS_UPGRADE: Refusal =
-    invalid("the cluster first has to repair the bucket, and that needs `corelog cluster upgrade`");
-
 const fn invalid(message: &'static str) -> Refusal {
     Refusal::new(ErrorCode::InvalidConfig, message)
 }
 
 pub(crate) fn change(state: &State, operate: &BucketOperate) -> Result<Change, Refusal> {
-    let is_upgraded = state.settings().version >= CLUSTER_VERSION_0_5;
-    if operate.takes_over && !is_upgraded && state.bucket().is_some_and(BucketRecord::is_emptied) {
-        return Err(NEEDS_UPGRADE);
-    }
-
     let change = match (operate.action, state.bucket()) {
         (BucketAction::Attach, record) => attachment(record, operate)?,
         (_, None) => return Err(NO_BUCKET),
@@ -85,7 +76,7 @@ pub(crate) fn change(state: &State, operate: &BucketOperate) -> Result<Change, R
 fn stage_of_defects(record: &BucketRecord) -> Result<DefectStage, Refusal> {
     match &record.inspections.condition {
         _ if record.is_emptied() => Err(NO_CLAIM),
-        BucketCondition::Damaged { .. } => Err(NEEDS_UPGRADE),
+        BucketCondition::Damaged { .. } => Err(IS_REPAIRING),
         condition => condition.defects().map(|defects| defects.stage).ok_or(NOT_DAMAGED),
     }
 }

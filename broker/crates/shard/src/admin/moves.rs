@@ -78,10 +78,6 @@ fn refusal_of(state: &State, error: MoveError) -> Refusal {
         None => refusal,
     };
     match error {
-        MoveError::UpgradeRequired => Refusal::new(
-            ErrorCode::UpgradeRequired,
-            "moving partitions needs cluster version 5: run `corelog cluster upgrade`",
-        ),
         MoveError::UnknownLane => {
             invalid("no lane has this number: see `corelog cluster status --all`")
         }

@@ -4,17 +4,14 @@
 
 use std::sync::Arc;
 
-use corelog_api::refusal::{
-    CLUSTER_DENIED, Detail, INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UPGRADE_REQUIRED,
-};
+use corelog_api::refusal::{CLUSTER_DENIED, Detail, INTERNAL_TOPIC, NOT_LEADER, OVERLOADED};
 use corelog_api::{
     Refusal, Reply, Rights, Subject, TopicEdit, TopicInLanes, config_edits, new_topic_configs,
 };
-use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_control_plane::refusal_of_outcome;
 use corelog_control_plane::topic_info::{
-    TOPIC_BYTES, delete_grace_ms, describe_topic, replicas_of, topic_info_bytes_max,
+    TOPIC_BYTES, describe_topic, replicas_of, topic_info_bytes_max,
 };
 use corelog_controller::deleted::DeletedTopic;
 use corelog_controller::topic::{AUDIT_TOPIC, is_internal_name};
@@ -259,9 +256,6 @@ pub(super) fn check_pool(cx: &Cx<'_>, pool: PoolName) -> Result<(), Refusal> {
     if layouts.all(|layout| layout.shard_count(Some(pool)) == 0) {
         return Err(UNKNOWN_POOL);
     }
-    if !state.lanes().is_empty() && state.settings().version < CLUSTER_VERSION_0_5 {
-        return Err(UPGRADE_REQUIRED);
-    }
     state.lanes_for(Some(pool)).next().map(drop).ok_or(POOL_PENDING)
 }
 
@@ -279,7 +273,7 @@ fn neighbor(cx: &Cx<'_>, subject: &Subject, name: &str) -> Result<TopicId, Refus
 fn alteration(cx: &Cx<'_>, subject: &Subject, alter: TopicAlter) -> Result<Change, Refusal> {
     let with_default =
         |edit: ConfigEdit| edit.with_default_retention(cx.config.log.default_retention_ms());
-    let mut edits: Vec<ConfigEdit> = config_edits(&alter)?.into_iter().map(with_default).collect();
+    let edits: Vec<ConfigEdit> = config_edits(&alter)?.into_iter().map(with_default).collect();
     if cx.is_view_caught_up()
         && let Some(topic) = cx.view.topic(&alter.name)
     {
@@ -291,10 +285,6 @@ fn alteration(cx: &Cx<'_>, subject: &Subject, alter: TopicAlter) -> Result<Chang
         check_new_values(cx, &topic.name, &topic.configs, &configs)?;
     }
 
-    // An older cluster has no topics in pools, and its brokers would be unable to decode the key.
-    if cx.view.state().settings().version < CLUSTER_VERSION_0_5 {
-        edits.retain(|edit| edit.key() != ConfigKey::POOL);
-    }
     Ok(Change::TopicAlter { edits, changes: alter.changes, name: alter.name.into() })
 }
 
@@ -351,13 +341,15 @@ pub(crate) fn check(cx: &Cx<'_>, subject: &Subject, edit: TopicEdit) -> Result<R
 pub(crate) fn deletion_by_id(cx: &Cx<'_>, id: TopicId) -> Result<Change, Refusal> {
     match cx.view.state().topic_with_id(id) {
         Some(topic) if is_state_topic(&topic.name) => Err(INTERNAL_TOPIC),
-        Some(_) => Ok(Change::TopicDeleteById { topic: id, grace_ms: delete_grace_ms(cx) }),
+        Some(_) => {
+            Ok(Change::TopicDeleteById { topic: id, grace_ms: cx.config.log.delete_grace_ms })
+        }
         None => Err(Refusal::new(ErrorCode::UnknownTopic, "no topic has this id")),
     }
 }
 
 pub(crate) fn deletion(cx: &Cx<'_>, delete: TopicDelete) -> Change {
-    let grace_ms = if delete.purge { 0 } else { delete_grace_ms(cx) };
+    let grace_ms = if delete.purge { 0 } else { cx.config.log.delete_grace_ms };
     Change::TopicDelete { name: delete.name.into(), grace_ms }
 }
 

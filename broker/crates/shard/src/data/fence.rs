@@ -7,7 +7,6 @@
 
 use corelog_api::Refusal;
 use corelog_api::refusal::UNKNOWN_PARTITION;
-use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_base::producer::ProducerEpoch;
 use corelog_lanes::batch::NewBatch;
@@ -21,10 +20,6 @@ use corelog_step::{Cx, LaneIndex};
 use super::produce::{NotAppended, OUTSIDE_TRANSACTION, ProduceHandler, open_number};
 use super::sequences;
 
-const UPGRADE_REQUIRED: Refusal = Refusal::new(
-    ErrorCode::UpgradeRequired,
-    "conditional appends and fences need cluster version 5: run `corelog cluster upgrade`",
-);
 const NOT_IDEMPOTENT: Refusal = Refusal::new(
     ErrorCode::InvalidBatch,
     "conditional appends and fences need a batch with a producer id, outside any transaction",
@@ -32,13 +27,8 @@ const NOT_IDEMPOTENT: Refusal = Refusal::new(
 
 /// Refuses a conditional batch that could not be fenced, whatever offset it would get.
 #[inline(never)]
-pub(super) fn check_conditional(cx: &Cx<'_>, new: &NewBatch) -> Result<(), Refusal> {
-    check_version(cx).and(producer_of(new).map(drop))
-}
-
-fn check_version(cx: &Cx<'_>) -> Result<(), Refusal> {
-    let is_upgraded = cx.view.state().settings().version > CLUSTER_VERSION_0_5;
-    is_upgraded.then_some(()).ok_or(UPGRADE_REQUIRED)
+pub(super) fn check_conditional(new: &NewBatch) -> Result<(), Refusal> {
+    producer_of(new).map(drop)
 }
 
 fn producer_of(new: &NewBatch) -> Result<ProducerInfo, Refusal> {
@@ -89,7 +79,6 @@ impl ProduceHandler<'_> {
         lane: LaneIndex,
         new: &NewBatch,
     ) -> Result<(), NotAppended> {
-        check_version(cx)?;
         let batch = producer_of(new)?;
         let log = self.lanes[lane].log();
         if open_number(log, &batch, &new.sender).is_some() {

@@ -381,7 +381,7 @@ impl ProduceHandler<'_> {
         self.check_move(cx, lane, new)?;
         match intent {
             Intent::Append | Intent::Query => {}
-            Intent::AppendAt(_) => check_conditional(cx, new)?,
+            Intent::AppendAt(_) => check_conditional(new)?,
             Intent::Fence { is_old } => return self.resolve(cx, lane, new, is_old),
         }
 

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketResult};
 use corelog_base::io::disk::OpId;
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_control_plane::{Proposer, awaits_own_bucket};
 use corelog_log::{BucketAccess, RepairRequest};
 use corelog_protocol::ids::{BrokerId, ShardId};
@@ -50,7 +49,6 @@ fn read_bytes(result: &BucketResult) -> usize {
 pub(super) fn bucket_access(cx: &Cx<'_>) -> Option<BucketAccess> {
     let record = cx.view.state().bucket().filter(|record| record.generation > 0)?;
     let housekeeping_every = Nanos(cx.config.retention_every.0.saturating_mul(HOUSEKEEPING_TICKS));
-    let is_upgraded = cx.view.state().settings().version >= CLUSTER_VERSION_0_5;
     let repair = record.inspections.condition.defects().map(|defects| RepairRequest {
         round: defects.round,
         lanes: defects.lanes.clone(),
@@ -62,9 +60,6 @@ pub(super) fn bucket_access(cx: &Cx<'_>) -> Option<BucketAccess> {
         generation: record.is_owner().then_some(record.generation),
         founder: record.founder,
         may_evict: record.may_evict(),
-        may_list_times: is_upgraded,
-        may_repair: is_upgraded,
-        may_keep_trimmed: cx.view.state().settings().version > CLUSTER_VERSION_0_5,
         stored_attempt: record.points.stored_attempt(),
         repair: repair.map(Arc::new),
         local_age_ms: record.settings.local_retention_ms,

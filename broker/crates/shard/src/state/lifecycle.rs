@@ -116,11 +116,6 @@ impl ShardState {
         if !cx.view.state().has_same_lanes(old.state()) || self.placement.is_unsettled() {
             self.place_lanes(cx);
         }
-        if cx.view.state().settings().version != old.state().settings().version
-            && !self.lifecycle.is_stopping()
-        {
-            self.lanes.open_journals(cx);
-        }
         let new = Arc::clone(cx.view);
         let lanes = new.lanes_changed_since(&old);
         for id in new.topics_changed_since(&old) {

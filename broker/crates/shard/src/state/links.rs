@@ -199,7 +199,7 @@ impl ShardState {
     /// Called when a link is established. Messages sent over the previous link may have been lost.
     fn on_peer_up(&mut self, cx: &mut Cx<'_>, (broker, shard): PeerShard) {
         cx.counters.peer_links_made += 1;
-        self.standings.on_link_up();
+        self.degraded.on_link_up();
         self.on_lanes_peer_up(cx, broker, shard);
         if shard == ShardId(0)
             && let Some(mut controller) = self.controller()

@@ -50,7 +50,6 @@ use corelog_base::io::disk::{DirectoryId, DiskDone, OpId};
 use corelog_connections::route::{FanOuts, Forwards, Relays};
 use corelog_connections::{Connections, Handshakes, Intake, Links, ReaderId, Receiver};
 use corelog_control_plane::degraded::DegradedBrokers;
-use corelog_control_plane::standings::Standings;
 use corelog_control_plane::{Controller, ControllerHandler};
 use corelog_coordinator::group::ConnectionId;
 use corelog_hosts::groups::{Groups, GroupsHandler};
@@ -108,8 +107,6 @@ pub(crate) struct ShardState {
     unconfirmed: Unconfirmed,
     space: DiskSpace,
     health: HealthExchange,
-    /// The brokers' reports on their clocks and bucket access. Used only on shard 0.
-    standings: Standings,
     /// Finds slow and flapping brokers. Used only on shard 0.
     degraded: DegradedBrokers,
     delay_sampler: DelaySampler,

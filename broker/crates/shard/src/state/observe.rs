@@ -127,7 +127,7 @@ impl ShardState {
 
         // A broker that cannot reach the bucket soon stops leading lanes. It then uploads nothing, so no upload would
         // reveal the failure.
-        let own_failure = self.standings.own_bucket_failure(cx.now.monotonic);
+        let own_failure = self.degraded.own_standing.bucket_failure();
         let upload_failure =
             own_failure.map(|error| (LaneId::METADATA, short_cause(&error.to_string())));
 

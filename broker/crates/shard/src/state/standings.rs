@@ -1,8 +1,7 @@
 //! Runs on shard 0. Exchanges standings and delays with the other brokers, and passes the result to all shards and their
 //! logs.
 
-use corelog_control_plane::degraded::{Signal, are_signals_exchanged};
-use corelog_control_plane::standings::Standing;
+use corelog_control_plane::degraded::Signal;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_step::Cx;
 use corelog_step::fitness::Fitness;
@@ -11,15 +10,13 @@ use corelog_step::message::ShardMessage;
 use super::ShardState;
 
 impl ShardState {
-    /// Handles a peer's signal, standing or health report.
+    /// Handles a peer's signal or health report.
     pub(super) fn on_peer_health(&mut self, cx: &mut Cx<'_>, from: BrokerId, message: &[u8]) {
         let now = cx.now.monotonic;
         if let Ok(signal) = Signal::decode(message) {
             if let Some(reply) = self.degraded.on_signal(from, signal, now) {
                 self.links.sender(&mut self.connections).send_health(cx, from, &reply.encode());
             }
-        } else if let Ok(standing) = Standing::decode(message) {
-            self.standings.on_standing(from, standing, now);
         } else {
             self.health.on_peer_report(cx, from, message);
         }
@@ -27,7 +24,7 @@ impl ShardState {
 
     /// Tells the other brokers that this one is about to stop, so that they do not count its absence as a failure.
     pub(super) fn announce_stop(&mut self, cx: &mut Cx<'_>) {
-        if cx.config.shard == ShardId(0) && are_signals_exchanged(cx) {
+        if cx.config.shard == ShardId(0) {
             self.links
                 .sender(&mut self.connections)
                 .broadcast_health(cx, &Signal::Stopping.encode());
@@ -50,7 +47,7 @@ impl ShardState {
 
     pub(super) fn on_bucket_failed(&mut self, cx: &mut Cx<'_>) {
         if cx.config.shard == ShardId(0) {
-            self.standings.doubt_bucket(cx.now.monotonic);
+            self.degraded.own_standing.doubt_bucket(cx.now.monotonic);
         } else {
             cx.send_to_shard(ShardId(0), ShardMessage::BucketFailed);
         }
@@ -60,16 +57,9 @@ impl ShardState {
         if !cx.config.is_clustered() || self.lifecycle.is_stopping() {
             return;
         }
-        let now = cx.now.monotonic;
-        if let Some(signal) = self.degraded.on_tick(cx) {
+        let (signals, fitness) = self.degraded.on_tick(cx);
+        for signal in signals {
             self.links.sender(&mut self.connections).broadcast_health(cx, &signal.encode());
-        }
-
-        let own_problem = self.degraded.own_problem(now);
-        let mut fitness = self.standings.on_tick(cx, own_problem.is_some());
-        fitness.unfit.extend(self.degraded.flapping_peers(now).map(|(broker, _)| broker));
-        if let Some(standing) = self.standings.take_due(cx) {
-            self.links.sender(&mut self.connections).broadcast_health(cx, &standing.encode());
         }
         if fitness == *cx.fitness {
             return;
@@ -77,9 +67,12 @@ impl ShardState {
 
         let me = cx.config.broker;
         if fitness.unfit.contains(&me) && !cx.fitness.unfit.contains(&me) {
-            let failure = self.standings.own_bucket_failure(now).map(ToString::to_string);
-            let reason =
-                own_problem.or(failure.as_deref()).unwrap_or("no majority agrees with its clock");
+            let failure = self.degraded.own_standing.bucket_failure().map(ToString::to_string);
+            let reason = self
+                .degraded
+                .own_problem(cx.now.monotonic)
+                .or(failure.as_deref())
+                .unwrap_or("no majority agrees with its clock");
             tracing::warn!(reason, "this broker is transferring its leaderships to other brokers");
         }
         if let Some(controller) = &mut self.controller {

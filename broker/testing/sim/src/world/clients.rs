@@ -8,7 +8,7 @@ use corelog::engine::{
     AdminReply, Config, Effect, Effects, Engine, Event, Failed, LinkId, Monotonic, Now, RequestId,
     Wall,
 };
-use corelog::{Durability, Error, ErrorCode, Resolution};
+use corelog::{Durability, Error, Resolution};
 
 use super::machine::address;
 use super::network::host_name;
@@ -388,8 +388,7 @@ impl World {
             Resolution::Indeterminate(cause) => {
                 self.counts.one("records whose outcome cannot be known");
                 let is_excused = self.plan.may_forget_producers()
-                    || self.checks.history.is_topic_of_record_deleted(id)
-                    || cause.code() == Some(ErrorCode::UpgradeRequired);
+                    || self.checks.history.is_topic_of_record_deleted(id);
                 if !is_excused {
                     self.violated(Violation::new(
                         "I37",

@@ -183,8 +183,7 @@ impl UploadHandler<'_> {
         // Choose the upload's number. Once all brokers support repairs, each generation has its own range of numbers.
         // The first upload of a generation jumps to that range, and the tiering state records which numbers were
         // skipped.
-        let number =
-            if access.may_repair { image.skipped.next_number(last, generation) } else { last + 1 };
+        let number = image.skipped.next_number(last, generation);
         let upload = Upload::new(access.bucket.clone(), folder, number, random);
 
         let (goal, end) = match task {
@@ -270,7 +269,7 @@ impl UploadHandler<'_> {
                 self.uploader.point.on_scanned(self.log.segments);
                 let starts = self.uploader.point.restorable_starts(self.log.partitions);
                 let lane = self.common.config.lane;
-                let rest = scan.finish(lane, generation, self.log, access, starts, io.now.wall);
+                let rest = scan.finish(lane, generation, self.log, starts, io.now.wall);
                 Stage::writing(rest, turn)
             }
             // A single-replica lane cannot repair the unreadable entry, but the old backup may still have a copy. So
@@ -337,7 +336,7 @@ impl UploadHandler<'_> {
         let Some(mut image) = self.log.image().filter(|_| access.may_evict).cloned() else {
             return Stage::Idle;
         };
-        eviction::evict(self.log, &mut image, access, verified);
+        eviction::evict(self.log, &mut image, verified);
 
         // One read-back has a bounded size, so continue at once if it has left a backlog.
         if eviction::due(self.common, self.log, &image, access, now.wall).next().is_none() {

@@ -38,7 +38,6 @@ pub struct Repack {
     first_catalog: usize,
     is_erasure: bool,
     pack_bytes: usize,
-    may_list_times: bool,
 }
 
 impl Repacks {
@@ -65,12 +64,7 @@ impl Repacks {
         if erasure.is_none() {
             self.next_catalog += 1;
         }
-        Repack {
-            first_catalog,
-            is_erasure: erasure.is_some(),
-            pack_bytes: access.pack_bytes,
-            may_list_times: access.may_list_times,
-        }
+        Repack { first_catalog, is_erasure: erasure.is_some(), pack_bytes: access.pack_bytes }
     }
 
     pub fn on_done(&mut self, repacked: &Repacked) {
@@ -89,7 +83,7 @@ impl Repack {
         generation: u64,
         starts: LogStarts,
     ) -> Result<Written, BucketError> {
-        let Self { first_catalog, is_erasure, pack_bytes, may_list_times } = self;
+        let Self { first_catalog, is_erasure, pack_bytes } = self;
         let mut root = upload.load_root(image.root, generation).await?;
         // A repair may have put packs with erased data back into the catalogs. In that case the repair sets
         // `owes_erasure` in the root, which requires a pass over all catalogs.
@@ -112,7 +106,7 @@ impl Repack {
         root.withheld
             .retain(|batches| !is_erasure && !starts.is_dead(batches.partition, batches.next));
         has_changed |= root.withheld.len() < withheld_count;
-        if may_list_times && let Some(previous) = image.root {
+        if let Some(previous) = image.root {
             has_changed |= evicted_times::fill_in(&mut image, &upload.index(previous)).await;
         }
 

@@ -90,7 +90,7 @@ impl Schedule<'_> {
     fn is_eviction_due(&self) -> bool {
         let Self { uploader, common, log, image, access, now, .. } = *self;
         // The read-back would only fail at the same object again.
-        let awaits_repair = access.may_repair && uploader.failures.alarm().is_some();
+        let awaits_repair = uploader.failures.alarm().is_some();
         access.may_evict
             && !awaits_repair
             && (now.monotonic >= uploader.evict_at || log.is_disk_low(common))

@@ -6,7 +6,7 @@ use corelog_base::limits::CLUSTER_VERSION_MIN;
 use corelog_controller::{Command, LaneReplica, State};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, Offset};
-use corelog_protocol::message::{Operate, Operation, TopicDescribe};
+use corelog_protocol::message::TopicDescribe;
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_shard::event::Event;
 
@@ -29,26 +29,15 @@ fn first_boot_creates_two_lanes_per_shard() {
     assert_eq!(led, [3, 6]);
 }
 
-/// The driver refuses such metadata on a disk, but an empty broker can get it from its cluster.
 #[test]
-fn broker_with_too_old_metadata_opens_no_lane_until_the_upgrade() {
+fn data_of_an_old_cluster_version_is_raised_only_to_the_lowest_one_that_is_served() {
     let mut state = State::default();
     let replica = LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) };
     state.apply(&Command::Boot { lanes: vec![[replica].into()] });
-    let mut world =
-        World::unstarted(1, move |config| config.recovered_metadata = Some(state.clone()));
-    world.start();
-    let has_data_lane =
-        |world: &World| world.files.keys().any(|file| file.relative.starts_with("lanes/1/"));
+    let mut world = World::with(1, move |config| config.recovered_metadata = Some(state.clone()));
 
-    let client = world.client(0);
-    let refused = world.call(client, 1, &topic_create("orders", 1));
-    assert_eq!(refused.error().code, ErrorCode::UpgradeRequired);
-    assert!(!has_data_lane(&world));
-
-    let operation = Operation::Upgrade { version: CLUSTER_VERSION_MIN };
-    world.call(client, 2, &Operate { operation, check_only: false, timeout_ms: 0 });
-    assert!(has_data_lane(&world));
+    world.orders(1);
+    assert_eq!(world.nodes[0].shard.view().state().settings().version, CLUSTER_VERSION_MIN);
 }
 
 #[test]

@@ -1,11 +1,9 @@
 //! Invariants I37 and I38: fence requests resolve unknown outcomes, and conditional appends have one winner.
 
-use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::{CLUSTER_VERSION_0_5, WRITE_GROUP_LINGER_NS};
-use corelog_controller::{Command, LaneReplica, State};
+use corelog_base::limits::WRITE_GROUP_LINGER_NS;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{BrokerId, Offset, PartitionId};
+use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::produce::{Intent, Produce};
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_sim::cluster::{Cluster, number};
@@ -184,20 +182,4 @@ fn mismatch_is_reported_only_once_the_winner_is_committed() {
     assert!(world.take(clients[1]).is_empty());
     world.release_disk();
     assert_eq!(clients.map(|client| Reply::of(world.take_one(client))), [Stored(0), Fenced(1)]);
-}
-
-#[test]
-fn cluster_version_4_refuses_conditions_and_fences() {
-    let mut state = State::default();
-    let replica = LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) };
-    state.apply(&Command::Boot { lanes: vec![[replica].into()] });
-    state.apply(&Command::Upgrade { version: CLUSTER_VERSION_0_5 });
-    let mut world = World::with(1, move |config| config.recovered_metadata = Some(state.clone()));
-    let partition = world.orders(1).1[0];
-
-    let mut call = |intent, sequence| call(&mut world, partition, intent, sequence);
-    assert_eq!(call(at(0), (1, 0, 0)), Refused(ErrorCode::UpgradeRequired));
-    assert_eq!(call(FENCE, (1, 0, 0)), Refused(ErrorCode::UpgradeRequired));
-    assert_eq!(call(Intent::Append, (1, 0, 0)), Stored(0));
-    assert_eq!(call(FENCE, (1, 0, 0)), Stored(0));
 }
