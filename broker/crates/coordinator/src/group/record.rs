@@ -32,7 +32,7 @@ use std::sync::Arc;
 use corelog_api::Subject;
 use corelog_api::kafka_group::Assignor;
 use corelog_base::account::Account;
-use corelog_base::codec::{DecodeError, Reader, Writer};
+use corelog_base::codec::{self, DecodeError, Reader, Writer, read_optional, write_optional};
 use corelog_base::io::time::Wall;
 use corelog_protocol::ids::{Epoch, Offset, PartitionId, ProducerId, TopicId};
 use corelog_protocol::message::{Assigner, CommittedOffset, Subscription};
@@ -135,31 +135,6 @@ pub struct KafkaClient {
     pub assignor: Option<Assignor>,
 }
 
-impl KafkaClient {
-    fn encode(&self, out: &mut Writer) {
-        out.text(&self.client_id);
-        out.text(&self.host);
-        out.u8(match self.assignor {
-            None => 0,
-            Some(Assignor::Uniform) => 1,
-            Some(Assignor::Range) => 2,
-        });
-    }
-
-    fn decode(fields: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            client_id: fields.text()?.into(),
-            host: fields.text()?.into(),
-            assignor: match fields.u8()? {
-                0 => None,
-                1 => Some(Assignor::Uniform),
-                2 => Some(Assignor::Range),
-                _ => return Err(DecodeError),
-            },
-        })
-    }
-}
-
 /// The state in which a member owns a partition. The member may commit offsets in both states.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ownership {
@@ -176,8 +151,7 @@ impl JournalRecord for Record {
                 out.u32(header.epoch.cast_unsigned());
                 out.u8(header.assigner as u8);
                 out.u64(header.used_at.0.cast_unsigned());
-                out.u64(header.beginning.at.0.cast_unsigned());
-                out.u32(header.beginning.first_new_partition.0);
+                out.put(&header.beginning);
             }
             Self::Account(account) => out.put(account),
             Self::Deleted => {}
@@ -227,10 +201,7 @@ impl JournalRecord for Record {
                 epoch: fields.u32()?.cast_signed(),
                 assigner: *Assigner::ALL.get(usize::from(fields.u8()?)).ok_or(DecodeError)?,
                 used_at: Wall(fields.u64()?.cast_signed()),
-                beginning: Beginning {
-                    at: Wall(fields.u64()?.cast_signed()),
-                    first_new_partition: PartitionId(fields.u32()?),
-                },
+                beginning: fields.get()?,
             }),
             2 => Self::Deleted,
             14 => Self::Account(fields.get()?),
@@ -286,6 +257,26 @@ impl JournalRecord for Record {
     }
 }
 
+codec::fields!(Beginning { at, first_new_partition });
+codec::fields!(KafkaClient { client_id, host, assignor(read_assignor, write_assignor) });
+
+fn write_assignor(out: &mut Writer, assignor: &Option<Assignor>) {
+    out.u8(match assignor {
+        None => 0,
+        Some(Assignor::Uniform) => 1,
+        Some(Assignor::Range) => 2,
+    });
+}
+
+fn read_assignor(fields: &mut Reader<'_>) -> Result<Option<Assignor>, DecodeError> {
+    match fields.u8()? {
+        0 => Ok(None),
+        1 => Ok(Some(Assignor::Uniform)),
+        2 => Ok(Some(Assignor::Range)),
+        _ => Err(DecodeError),
+    }
+}
+
 /// Writes every field except the subject.
 fn write_member(out: &mut Writer, id: &str, member: &Registration) {
     out.text(id);
@@ -298,8 +289,7 @@ fn write_member(out: &mut Writer, id: &str, member: &Registration) {
     out.u32(member.session_timeout_ms);
     out.u32(member.reconnect_grace_ms);
     subscriptions::write_fields(out, &member.subscription);
-    out.u8(member.kafka.is_some().into());
-    member.kafka.iter().for_each(|client| client.encode(out));
+    write_optional(out, &member.kafka);
 }
 
 /// Reads every field except the subject.
@@ -314,10 +304,7 @@ fn read_registration(fields: &mut Reader<'_>) -> Result<Registration, DecodeErro
         session_timeout_ms: fields.u32()?,
         reconnect_grace_ms: fields.u32()?,
         subscription: Arc::new(subscriptions::read_fields(fields)?),
-        kafka: match fields.get()? {
-            true => Some(KafkaClient::decode(fields)?),
-            false => None,
-        },
+        kafka: read_optional(fields)?,
         subject: Subject::UNSECURED,
     })
 }
