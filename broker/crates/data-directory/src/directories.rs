@@ -9,9 +9,7 @@
 //! result, data without an identity is never used, and a disk that has lost all its files is never mistaken for an
 //! empty log.
 
-use std::fs::{
-    File, {self},
-};
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -21,9 +19,7 @@ use corelog_log::format::manifest::Manifest;
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId};
 use corelog_protocol::message::DISKS_MAX;
 
-use super::identity::{
-    DirectorySet, Identity, MANIFESTS, Origin, STANDALONE, {self},
-};
+use super::identity::{self, DirectorySet, Identity, MANIFESTS, Origin, STANDALONE};
 use super::recover;
 use crate::{ConfigError, StartError};
 

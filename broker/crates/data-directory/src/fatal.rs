@@ -5,54 +5,39 @@
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FatalReason {
     /// A setting is unknown or wrong.
-    Config,
+    Config = 64,
     /// `runtime.io` requires io_uring, which is disabled or missing.
-    IoUring,
+    IoUring = 65,
     /// `runtime.io` requires io_uring, and the locked memory limit (`RLIMIT_MEMLOCK`) is too low.
-    Memlock,
+    Memlock = 66,
     /// A data directory's file system does not support direct I/O.
-    DirectIo,
+    DirectIo = 67,
     /// The port is in use, or the process may not bind it.
-    Listen,
+    Listen = 68,
     /// Another process uses a data directory.
-    DirectoryInUse,
+    DirectoryInUse = 69,
     /// A data directory belongs to another cluster, or to another set of directories.
-    ForeignDirectory,
+    ForeignDirectory = 70,
     /// A data directory was written by a release that uses a different format.
-    UnsupportedFormat,
+    UnsupportedFormat = 71,
     /// A data directory's identity cannot be read.
-    IdentityDamaged,
+    IdentityDamaged = 72,
     /// A data directory has too little free space.
-    DiskFull,
+    DiskFull = 73,
     /// There are fewer cores than shards.
-    Cores,
+    Cores = 74,
     /// A data directory cannot be created, read or written.
-    Directory,
+    Directory = 75,
     /// The runtime could not start its executors.
-    Runtime,
+    Runtime = 76,
     /// A graceful shutdown did not finish in time.
-    TimedOut,
+    TimedOut = 77,
 }
 
 impl FatalReason {
     /// The exit code. Panics and command line errors use 1 and 2. The codes here start at 64, following the convention
     /// of `sysexits.h`.
     pub const fn exit_code(self) -> i32 {
-        match self {
-            Self::Config => 64,
-            Self::IoUring => 65,
-            Self::Memlock => 66,
-            Self::DirectIo => 67,
-            Self::Listen => 68,
-            Self::DirectoryInUse => 69,
-            Self::ForeignDirectory => 70,
-            Self::UnsupportedFormat => 71,
-            Self::IdentityDamaged => 72,
-            Self::DiskFull => 73,
-            Self::Cores => 74,
-            Self::Directory => 75,
-            Self::Runtime => 76,
-            Self::TimedOut => 77,
-        }
+        self as i32
     }
 }

@@ -23,12 +23,8 @@ mod survey;
 mod survivors;
 
 use std::fmt;
-use std::fs::{
-    File, {self},
-};
-use std::io::{
-    Write, {self},
-};
+use std::fs::{self, File};
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -42,12 +38,8 @@ pub use survey::Survey;
 use survivors::Survivor;
 pub use survivors::Survivors;
 
-use super::directories::{
-    Listed, {self},
-};
-use super::identity::{
-    Identity, STANDALONE, {self},
-};
+use super::directories::{self, Listed};
+use super::identity::{self, Identity, STANDALONE};
 use crate::{ConfigError, StartError};
 
 const SURVEY_FILE: &str = "recovery.survey";

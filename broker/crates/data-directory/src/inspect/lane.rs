@@ -2,18 +2,14 @@
 //! which older entries are superseded, durable or expired.
 
 use std::collections::BTreeMap;
-use std::fs::{
-    File, {self},
-};
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use corelog_controller::State;
 use corelog_log::format::manifest::Manifest;
-use corelog_log::format::name::{
-    Name, {self},
-};
+use corelog_log::format::name::{self, Name};
 use corelog_log::format::segment_header::SegmentHeader;
 use corelog_log::format::{WRITE_GROUPS_START, checkpoint, log_start};
 use corelog_log::{Item, LossKind, ScannedWriteGroup, SegmentScanner};

@@ -108,7 +108,7 @@ impl Plan {
     }
 
     pub fn cluster(&self) -> ClusterId {
-        ClusterId(self.surveys.iter().map(|survey| survey.nonce).fold(0, u128::wrapping_add))
+        ClusterId(self.surveys.iter().map(|survey| survey.nonce.0).fold(0, u128::wrapping_add))
     }
 
     pub fn metadata(&self) -> &State {
@@ -327,8 +327,8 @@ mod tests {
             is_damaged: false,
         };
         Survey {
-            nonce: u128::from(number) << 100,
-            cluster: 7,
+            nonce: ClusterId(u128::from(number) << 100),
+            cluster: ClusterId(7),
             number: BrokerId(number),
             incarnation: Incarnation(number.into()),
             directories: vec![DirectoryId(0)],
@@ -402,7 +402,7 @@ mod tests {
 
     #[test]
     fn surveys_of_two_clusters_or_two_of_one_broker_are_refused() {
-        let foreign = Survey { cluster: 8, ..survey(2, &[]) };
+        let foreign = Survey { cluster: ClusterId(8), ..survey(2, &[]) };
         let error = Plan::new(vec![survey(1, &[]), foreign]).unwrap_err();
         assert!(error.0.contains("different clusters"), "{error}");
 

@@ -4,11 +4,11 @@
 use std::path::Path;
 use std::{fs, io};
 
-use corelog_base::codec::{DecodeError, Reader, Writer, fields};
+use corelog_base::codec::{self, DecodeError, Reader, Writer, fields};
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Wall;
 use corelog_controller::State;
-use corelog_protocol::ids::{BrokerId, Incarnation, LaneId, PartitionId, Position};
+use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, LaneId, PartitionId, Position};
 
 use super::write_durably;
 use crate::StartError;
@@ -20,9 +20,9 @@ const FORMAT: u8 = 3;
 pub struct Survey {
     /// A random number. The new cluster's id is the sum of all nonces, so hosts agree on the id only if they have the
     /// same surveys.
-    pub(super) nonce: u128,
+    pub(super) nonce: ClusterId,
     /// The old cluster's id, and the survivor's broker number in that cluster.
-    pub(super) cluster: u128,
+    pub(super) cluster: ClusterId,
     pub(super) number: BrokerId,
     pub(super) incarnation: Incarnation,
     /// The survivor's directory numbers. The list is sorted and never empty.
@@ -60,6 +60,19 @@ pub(super) struct PartitionCopy {
 
 fields!(PartitionCopy { partition, lane, length });
 fields!(LaneCopy { lane, directory, position, is_complete, is_damaged });
+fields!(Survey {
+    nonce,
+    cluster,
+    number,
+    incarnation,
+    directories,
+    metadata_directory,
+    metadata(read_image, write_image),
+    partition_end,
+    append_time,
+    lanes,
+    partitions
+});
 
 impl Survey {
     /// Reads a file written by [`Survivors::write_surveys`](super::Survivors::write_surveys).
@@ -69,7 +82,7 @@ impl Survey {
     pub fn read(path: &Path) -> Result<Self, StartError> {
         let failed = |error| StartError::directory(path, "read the survey", error);
         let bytes = fs::read(path).map_err(failed)?;
-        Self::decode(&bytes).map_err(|_| failed(io::ErrorKind::InvalidData.into()))
+        codec::decode_value(FORMAT, &bytes).map_err(|_| failed(io::ErrorKind::InvalidData.into()))
     }
 
     /// Writes a file that only this user can read, because the metadata contains password verifiers.
@@ -88,41 +101,14 @@ impl Survey {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let mut writer = Writer::new(FORMAT, 0);
-        for wide in [self.nonce, self.cluster] {
-            writer.u64((wide >> 64) as u64);
-            writer.u64(wide as u64);
-        }
-        writer.put(&self.number);
-        writer.put(&self.incarnation);
-        writer.put(&self.directories);
-        writer.put(&self.metadata_directory);
-        writer.bytes(&self.metadata.image());
-        writer.put(&self.partition_end);
-        writer.put(&self.append_time);
-        writer.put(&self.lanes);
-        writer.put(&self.partitions);
-        writer.finish()
+        codec::encode_value(FORMAT, self)
     }
+}
 
-    fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (_, mut reader) = Reader::new(bytes, FORMAT)?;
-        let mut wide = || Ok(u128::from(reader.u64()?) << 64 | u128::from(reader.u64()?));
-        let (nonce, cluster) = (wide()?, wide()?);
-        let survey = Self {
-            nonce,
-            cluster,
-            number: reader.get()?,
-            incarnation: reader.get()?,
-            directories: reader.get()?,
-            metadata_directory: reader.get()?,
-            metadata: State::from_image(reader.bytes()?).map_err(|_| DecodeError)?,
-            partition_end: reader.get()?,
-            append_time: reader.get()?,
-            lanes: reader.get()?,
-            partitions: reader.get()?,
-        };
-        reader.finish()?;
-        Ok(survey)
-    }
+fn read_image(reader: &mut Reader<'_>) -> Result<State, DecodeError> {
+    State::from_image(reader.bytes()?).map_err(|_| DecodeError)
+}
+
+fn write_image(writer: &mut Writer, metadata: &State) {
+    writer.bytes(&metadata.image());
 }

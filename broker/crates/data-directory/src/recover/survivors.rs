@@ -5,13 +5,11 @@ use std::path::{Path, PathBuf};
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_controller::LaneRecord;
-use corelog_protocol::ids::{BrokerId, Position};
+use corelog_protocol::ids::{BrokerId, ClusterId, Position};
 
 use super::survey::{LaneCopy, PartitionCopy, Survey};
 use super::{SURVEY_FILE, is_pending};
-use crate::identity::{
-    DirectorySet, Identity, STANDALONE, {self},
-};
+use crate::identity::{self, DirectorySet, Identity, STANDALONE};
 use crate::inspect::{Inspection, check_cluster_version};
 use crate::{ConfigError, StartError, directories, random_u128};
 
@@ -213,8 +211,8 @@ fn survey_of(identity: &Identity, inspection: &Inspection) -> Survey {
     let lengths = inspection.partition_lengths().into_iter();
     let disks = (0..identity.directory_count).filter(|disk| identity.in_use.contains(*disk));
     Survey {
-        nonce: random_u128(),
-        cluster: identity.cluster.0,
+        nonce: ClusterId(random_u128()),
+        cluster: identity.cluster,
         number,
         incarnation: identity.incarnation,
         directories: disks.map(DirectoryId).collect(),
