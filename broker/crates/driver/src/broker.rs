@@ -6,9 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
-use std::sync::mpsc::{
-    Receiver, RecvTimeoutError, {self},
-};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -19,9 +17,7 @@ use corelog_controller::BrokerOptions;
 use corelog_controller::admission::FOUNDING_DELAY;
 use corelog_controller::balance::BalanceConfig;
 use corelog_data_directory::directories::Directories;
-use corelog_data_directory::identity::{
-    Identity, {self},
-};
+use corelog_data_directory::identity::{self, Identity};
 use corelog_data_directory::{StartError, random_u128, recover};
 use corelog_keys::Keyring;
 use corelog_protocol::backoff::Backoff;
@@ -48,9 +44,7 @@ use crate::net::accept::{AcceptConfig, Protocol};
 use crate::net::further_ports::FurtherPorts;
 use crate::net::gate::{Gate, GateConfig};
 use crate::net::kafka_ports::KafkaPorts;
-use crate::net::name_resolution::{
-    BrokerAddresses, {self},
-};
+use crate::net::name_resolution::{self, BrokerAddresses};
 use crate::net::open_files::ConnectionLimits;
 use crate::net::port;
 use crate::process::housekeeping::{self, HousekeepingPin};

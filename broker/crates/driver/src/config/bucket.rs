@@ -3,7 +3,7 @@
 use corelog_log::BucketConfig;
 use corelog_object_store::Location;
 
-use super::{Config, ConfigError};
+use super::{Config, ConfigError, fail};
 
 impl Config {
     /// Whether this cluster member may form a new cluster only if the bucket has no restore points. The brokers of an
@@ -20,7 +20,7 @@ impl Config {
         }
         if *restore && (url.is_empty() || self.cluster.id.is_empty()) {
             let sentence = "`bucket.restore` needs `bucket.url`, and a `cluster.id` that has never used that bucket.";
-            return Err(ConfigError(sentence.into()));
+            return fail(sentence);
         }
         Ok(())
     }

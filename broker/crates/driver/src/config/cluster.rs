@@ -11,7 +11,7 @@ use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::RACK_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
-use super::ConfigError;
+use super::{ConfigError, fail};
 
 /// Valid values of `replace_after_ms`: a second to 30 days.
 const REPLACE_AFTER_MS: RangeInclusive<u64> = 1_000..=30 * 86_400_000;
@@ -221,10 +221,6 @@ impl ClusterSettings {
         }
         Ok(())
     }
-}
-
-fn fail<T>(sentence: impl Into<String>) -> Result<T, ConfigError> {
-    Err(ConfigError(sentence.into()))
 }
 
 fn read_broker(text: &str) -> Option<NamedBroker> {

@@ -10,7 +10,7 @@ use strsim::levenshtein;
 use toml::{Table, Value};
 
 use super::suggest::is_near;
-use super::{Config, ConfigError, security, sizes};
+use super::{Config, ConfigError, fail, security, sizes};
 
 /// Prefix of all variables.
 pub const PREFIX: &str = "CORELOG_";
@@ -45,9 +45,9 @@ pub fn overlay(
         };
         // A variable that a script accidentally left empty must not disable a feature that is configured in the file.
         if text.is_empty() && setting.section.is_some_and(|it| security::SECTIONS.contains(&it)) {
-            return Err(ConfigError(format!(
+            return fail(format!(
                 "The variable `{variable}` is empty: give it a value, or unset it."
-            )));
+            ));
         }
         let value = read(setting.key, setting.default, &text).and_then(|value| {
             // Parse the value on its own, so that an error can name this setting.
@@ -170,7 +170,7 @@ fn refuse_near(
     let section_lost = settings.iter().find(|it| name != "BROKER" && it.key.to_uppercase() == name);
     let meant = section_lost.map(|it| &it.variable).or(nearest.map(|(_, variable)| variable));
     meant.map_or(Ok(()), |meant| {
-        Err(ConfigError(format!("Unknown variable `{variable}`: did you mean `{meant}`?")))
+        fail(format!("Unknown variable `{variable}`: did you mean `{meant}`?"))
     })
 }
 

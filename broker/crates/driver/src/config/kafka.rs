@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use corelog_controller::nodes::{HOST_BYTES_MAX, NODE_IDS_PER_BROKER, NodeLayout};
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterSettings, ConfigError, Listen, Listener};
+use super::{ClusterSettings, ConfigError, Listen, Listener, fail};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -93,20 +93,19 @@ impl KafkaSettings {
 
     pub(super) fn check(&self, cluster: &ClusterSettings) -> Result<(), ConfigError> {
         if !self.advertise.is_empty() && Advertised::parse(&self.advertise).is_none() {
-            return Err(ConfigError(format!(
+            return fail(format!(
                 "`kafka.advertise` is \"{}\": write host or host:port, as Kafka clients reach this broker.",
                 self.advertise
-            )));
+            ));
         }
         if self.nodes == NodeLayout::Brokers || self.listen == Listen::Off {
             return Ok(());
         }
         if self.listen == Listen::Auto {
-            return Err(ConfigError(
+            return fail(
                 "`kafka.nodes` is \"shards\", which takes a port for each shard: name the first one in `kafka.listen`, \
-                 for example \"127.0.0.1:19092\"."
-                    .into(),
-            ));
+                 for example \"127.0.0.1:19092\".",
+            );
         }
         // Check for node id collisions. Another broker may still present itself as a single node whose id is its broker
         // number, and that number could equal the node id of one of this broker's shards.
@@ -117,11 +116,11 @@ impl KafkaSettings {
             .find(|other| other.number / NODE_IDS_PER_BROKER == own)
         {
             None => Ok(()),
-            Some(other) => Err(ConfigError(format!(
+            Some(other) => fail(format!(
                 "The node id of broker {} may collide with that of a shard of broker {own}: set \
                  `kafka.nodes` to \"brokers\".",
                 other.number
-            ))),
+            )),
         }
     }
 }

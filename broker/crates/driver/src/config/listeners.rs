@@ -7,7 +7,7 @@ use corelog_controller::listeners::LISTENERS_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::addresses::join;
-use super::{Advertised, Config, ConfigError, Listen};
+use super::{Advertised, Config, ConfigError, Listen, fail};
 
 /// An additional listener, written as `NAME IP:PORT HOST:PORT`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -73,27 +73,26 @@ impl Config {
 
     pub(super) fn check_listeners(&self) -> Result<(), ConfigError> {
         if self.kafka.listen == Listen::Off && !self.kafka.listeners.is_empty() {
-            return Err(ConfigError(
+            return fail(
                 "`kafka.listeners` is set but `kafka.listen` is \"off\": move one of them to \
-                 `kafka.listen` and `kafka.advertise`."
-                    .into(),
-            ));
+                 `kafka.listen` and `kafka.advertise`.",
+            );
         }
 
         for (setting, list) in
             [("listeners", &self.listeners), ("kafka.listeners", &self.kafka.listeners)]
         {
             if list.len() > LISTENERS_MAX {
-                return Err(ConfigError(format!(
+                return fail(format!(
                     "`{setting}` lists {}: the maximum is {LISTENERS_MAX}.",
                     list.len()
-                )));
+                ));
             }
             for (index, Listener { name, .. }) in list.iter().enumerate() {
                 if list[..index].iter().any(|earlier| earlier.name == *name) {
-                    return Err(ConfigError(format!(
+                    return fail(format!(
                         "`{setting}` has the name {name:?} twice: give each listener its own."
-                    )));
+                    ));
                 }
             }
         }

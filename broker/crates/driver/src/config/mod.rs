@@ -285,7 +285,7 @@ impl Config {
             .map_err(|error| ConfigError(format!("The file is not valid TOML: {error}")))?;
         let known = known_keys();
         if let Some(unknown) = suggest::unknown_key(&table, &known) {
-            return Err(ConfigError(unknown));
+            return fail(unknown);
         }
         layout::overlay(&mut table, &known, layout)?;
         environment::overlay(&mut table, &known, variables)?;
@@ -328,19 +328,17 @@ impl Config {
             if (low..=high).contains(&value) {
                 return Ok(());
             }
-            Err(ConfigError(format!("`{key}` is {value}: choose a value from {low} to {high}.")))
+            fail(format!("`{key}` is {value}: choose a value from {low} to {high}."))
         }
         if self.data.is_empty() {
-            return Err(ConfigError(
-                "`data` is empty: name at least one directory to keep the log in.".into(),
-            ));
+            return fail("`data` is empty: name at least one directory to keep the log in.");
         }
         for (index, path) in self.data.iter().enumerate() {
             if self.data[..index].contains(path) {
-                return Err(ConfigError(format!(
+                return fail(format!(
                     "`data` names {} twice: give each disk one directory.",
                     path.display()
-                )));
+                ));
             }
         }
         self.level()?;
@@ -351,23 +349,23 @@ impl Config {
         self.pools_within(SHARDS_MAX.into())?;
         within("shards", self.shards as u64, 0, SHARDS_MAX as u64)?;
         if !self.cores.is_empty() && self.shards > self.cores.len() {
-            return Err(ConfigError(format!(
+            return fail(format!(
                 "`shards` is {} but `cores` lists only {}: list a core for each shard.",
                 self.shards,
                 self.cores.len()
-            )));
+            ));
         }
         for (index, core) in self.cores.iter().enumerate() {
             if self.cores[..index].contains(core) && !self.runtime.share_cores {
-                return Err(ConfigError(format!(
+                return fail(format!(
                     "`cores` lists core {core} twice: give each shard a core of its own."
-                )));
+                ));
             }
         }
         if self.runtime.io == IoChoice::Threads && self.runtime.spin_us > 0 {
-            return Err(ConfigError(
-                "`runtime.spin_us` needs io_uring, and `runtime.io` is \"threads\": remove one of them.".into(),
-            ));
+            return fail(
+                "`runtime.spin_us` needs io_uring, and `runtime.io` is \"threads\": remove one of them.",
+            );
         }
         // A setting's key is the same as the path to its field.
         macro_rules! within {
@@ -389,10 +387,10 @@ impl Config {
             .chain([&self.cluster.marker])
             .find(|path| path.iter().any(|part| part == "~"))
         {
-            return Err(ConfigError(format!(
+            return fail(format!(
                 "`data` or `cluster.marker` has {}: write the full path instead of ~.",
                 path.display()
-            )));
+            ));
         }
         within!(memory.io_bytes, 64 << 10, 1 << 30);
         if self.memory.shard_bytes != 0 {
@@ -426,6 +424,10 @@ impl Config {
         within!(groups.snapshot_bytes, 1 << 10, 1 << 30);
         Ok(())
     }
+}
+
+fn fail<T>(sentence: impl Into<String>) -> Result<T, ConfigError> {
+    Err(ConfigError(sentence.into()))
 }
 
 /// Returns an error that names the invalid setting. The parser's error for the whole file does not name the setting, so

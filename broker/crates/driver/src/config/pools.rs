@@ -6,7 +6,7 @@ use corelog_protocol::ids::LaneId;
 use corelog_protocol::pool::{Pool, ShardLayout};
 use serde::{Deserialize, Serialize};
 
-use super::{Config, ConfigError};
+use super::{Config, ConfigError, fail};
 
 /// A pool of reserved cores. The pools take the last shards, in the order listed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -53,10 +53,10 @@ impl Config {
     fn index_of_reserved(&self, path: &Path) -> Result<u16, ConfigError> {
         match self.data.iter().position(|listed| listed == path) {
             Some(index @ 1..) => Ok(index as u16),
-            _ => Err(ConfigError(format!(
+            _ => fail(format!(
                 "`pools` reserves {}: list it in `data` too, after a directory for the other topics. The first directory cannot be reserved.",
                 path.display()
-            ))),
+            )),
         }
     }
 

@@ -10,7 +10,7 @@ use corelog_controller::access::CertificateNaming;
 use corelog_keys::{ClientAuthority, KeySetLocation, OwnCertificate, TokenSettings};
 use serde::{Deserialize, Serialize};
 
-use super::{Config, ConfigError, Listen};
+use super::{Config, ConfigError, Listen, fail};
 
 /// The TOML tables that this module handles.
 pub(super) const SECTIONS: [&str; 3] = ["security", "tls", "oauth"];
@@ -122,9 +122,9 @@ impl Config {
             return self.check_without_key();
         }
         if self.security.insecure {
-            return Err(ConfigError(
-                "`security.key` is set together with --insecure or `security.insecure`: remove one of them.".into(),
-            ));
+            return fail(
+                "`security.key` is set together with --insecure or `security.insecure`: remove one of them.",
+            );
         }
         let (tls, oauth) = (&self.tls, &self.oauth);
         let certificate = ("tls.certificate", is_set(&tls.certificate));
@@ -147,15 +147,13 @@ impl Config {
         ];
         for ((setting, is_given), (needed, is_needed_given)) in pairs {
             if is_given && !is_needed_given {
-                return Err(ConfigError(format!(
+                return fail(format!(
                     "`{setting}` is set but `{needed}` is empty: set both, or neither."
-                )));
+                ));
             }
         }
         if oauth.keys.contains("://") && !oauth.keys.starts_with(HTTPS) {
-            return Err(ConfigError(format!(
-                "`oauth.keys` must be a file, or begin with {HTTPS}."
-            )));
+            return fail(format!("`oauth.keys` must be a file, or begin with {HTTPS}."));
         }
         Ok(())
     }
@@ -169,16 +167,16 @@ impl Config {
             ("[oauth]", self.oauth != OauthSettings::default()),
         ];
         if let Some((setting, _)) = needs_key.iter().find(|(_, is_given)| *is_given) {
-            return Err(ConfigError(format!(
+            return fail(format!(
                 "{setting} is set but `security.key` is empty, so nothing would be secured: create a key with \
                  `corelogd init --config FILE`."
-            )));
+            ));
         }
         match self.addresses_beyond_loopback().next() {
-            Some((setting, address)) if !self.security.insecure => Err(ConfigError(format!(
+            Some((setting, address)) if !self.security.insecure => fail(format!(
                 "`{setting}` is {address}, where anybody could read and delete all records: secure the cluster with \
                  `corelogd init`, or accept that with --insecure."
-            ))),
+            )),
             _ => Ok(()),
         }
     }

@@ -4,9 +4,7 @@
 //! startup. A thread therefore checks that each path still refers to the open file. If a check fails, the file's data
 //! directory is treated as failed, unless the file is a redo journal, which the logs can do without.
 
-use std::fs::{
-    Metadata, {self},
-};
+use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

@@ -8,9 +8,7 @@ use std::time::{Duration, Instant};
 use corelog_runtime::{Executor, ExecutorConfig, IoBackend};
 
 use super::command::{ShardHandle, ShardReport};
-use super::tasks::{
-    Setup, {self},
-};
+use super::tasks::{self, Setup};
 use crate::config::Config;
 use crate::process::periodic_thread::wait_finished;
 

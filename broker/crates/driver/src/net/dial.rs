@@ -4,9 +4,7 @@
 //! If a connection is no longer needed by the time it is established, the shard closes it.
 
 use std::future::poll_fn;
-use std::io::{
-    Write, {self},
-};
+use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::rc::Rc;
 use std::task::Poll;

@@ -4,9 +4,7 @@
 //! in [`Tls::unread`], so this module always knows how many bytes a connection holds, and whether it has input that no
 //! epoll event will announce.
 
-use std::io::{
-    IoSlice, Read, Write, {self},
-};
+use std::io::{self, IoSlice, Read, Write};
 use std::os::fd::OwnedFd;
 
 use corelog_keys::Keyring;

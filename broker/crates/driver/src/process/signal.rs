@@ -4,9 +4,7 @@ use std::mem::MaybeUninit;
 use std::process::exit;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{
-    Receiver, {self},
-};
+use std::sync::mpsc::{self, Receiver};
 use std::thread;
 
 const RELOAD: &str = "SIGHUP";

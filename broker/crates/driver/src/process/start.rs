@@ -2,9 +2,7 @@
 //! and determines the broker's identity and its cluster's addresses.
 
 use std::ffi::CString;
-use std::fs::{
-    File, {self},
-};
+use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
@@ -15,13 +13,9 @@ use std::sync::Arc;
 use corelog_base::limits::SHARD_MEMORY_BYTES_DEFAULT;
 use corelog_controller::State;
 use corelog_data_directory::access::{lock, make_directory};
-use corelog_data_directory::directories::{
-    Directories, Expected, {self},
-};
+use corelog_data_directory::directories::{self, Directories, Expected};
 use corelog_data_directory::fatal::FatalReason;
-use corelog_data_directory::identity::{
-    Identity, {self},
-};
+use corelog_data_directory::identity::{self, Identity};
 use corelog_data_directory::{StartError, inspect, random_u128, recover};
 use corelog_keys::Keyring;
 use corelog_protocol::ids::ClusterId;
@@ -36,9 +30,7 @@ use crate::disk::file_watch;
 use crate::executor::io_backend::ChosenIo;
 use crate::net::further_ports::FurtherPorts;
 use crate::net::kafka_ports::KafkaPorts;
-use crate::net::name_resolution::{
-    BrokerAddresses, {self},
-};
+use crate::net::name_resolution::{self, BrokerAddresses};
 use crate::net::open_files::ConnectionLimits;
 use crate::net::port;
 

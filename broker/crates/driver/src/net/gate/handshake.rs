@@ -6,9 +6,7 @@
 //! any failure ──▶ Failed: the peer has been notified, and the gate waits for its close
 //! ```
 
-use std::io::{
-    Read, Write, {self},
-};
+use std::io::{self, Read, Write};
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 

@@ -16,9 +16,7 @@ use corelog_base::log_limit::OncePerSecond;
 use corelog_keys::{Keyring, TrustVersions};
 use corelog_protocol::secret::ExposeSecret;
 use rustix::event::Timespec;
-use rustix::event::epoll::{
-    CreateFlags, EventData, EventFlags, {self},
-};
+use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 
 use super::handshake::{Admitted, Inbound, Outbound, Progress, Rejection};
 use super::passwords::KnownPasswords;
