@@ -136,17 +136,11 @@ impl SegmentHeader {
     /// The first intact copy in the two header blocks.
     pub fn decode_blocks(blocks: &[u8]) -> Result<Self, SegmentHeaderError> {
         let first = Self::decode(blocks);
-        if first.is_ok() {
-            return first;
-        }
-        let second =
-            blocks.get(BLOCK_BYTES..).map_or(Err(SegmentHeaderError::Garbage), Self::decode);
+        let second = Self::decode(blocks.get(BLOCK_BYTES..).unwrap_or_default());
         match (first, second) {
-            (_, Ok(header)) => Ok(header),
-            (Err(SegmentHeaderError::Version(version)), _) => {
-                Err(SegmentHeaderError::Version(version))
-            }
-            (_, second) => second,
+            (Ok(header), _) | (_, Ok(header)) => Ok(header),
+            (Err(SegmentHeaderError::Version(_)), _) => first,
+            _ => second,
         }
     }
 }

@@ -12,7 +12,7 @@ use corelog_protocol::ids::Lsn;
 use crate::Log;
 use crate::format::name;
 use crate::read::ReadContext;
-use crate::repair::{Repair, RepairContext};
+use crate::repair::RepairContext;
 use crate::step::{Io, LossKind, LostFile, Phase};
 use crate::store::segment::{IndexLocation, SealedSegment};
 
@@ -154,17 +154,13 @@ impl Log {
         if self.lifecycle.is_closing() {
             return false;
         }
-        if let Some(rewrite) = self.cleaner.waiting_repair() {
-            let is_filled = rewrite.fill_missing(&self.tail.epochs, io.memory.piece(entry));
-            self.advance(io);
-            return is_filled;
-        }
-        let cx = &mut RepairContext { io, common: &mut self.common, reads: &mut self.reads };
-        let change =
-            |repair: &mut Repair, cx: &mut RepairContext<'_, '_>| repair.fill_missing(cx, entry);
-        let Some(is_filled) = self.damage.continue_repair(cx, &self.tail, change) else {
-            return false;
+        let outcome = if let Some(rewrite) = self.cleaner.waiting_repair() {
+            Some(rewrite.fill_missing(&self.tail.epochs, io.memory.piece(entry)))
+        } else {
+            let cx = &mut RepairContext { io, common: &mut self.common, reads: &mut self.reads };
+            self.damage.continue_repair(cx, &self.tail, |repair, cx| repair.fill_missing(cx, entry))
         };
+        let Some(is_filled) = outcome else { return false };
         self.advance(io);
         is_filled
     }
@@ -186,17 +182,13 @@ impl Log {
         if self.lifecycle.is_closing() {
             return false;
         }
-        if let Some(rewrite) = self.cleaner.waiting_repair() {
-            let is_marked = rewrite.mark_lost(&self.tail.epochs, header);
-            self.advance(io);
-            return is_marked;
-        }
-        let cx = &mut RepairContext { io, common: &mut self.common, reads: &mut self.reads };
-        let change =
-            |repair: &mut Repair, cx: &mut RepairContext<'_, '_>| repair.mark_lost(cx, header);
-        let Some(is_marked) = self.damage.continue_repair(cx, &self.tail, change) else {
-            return false;
+        let outcome = if let Some(rewrite) = self.cleaner.waiting_repair() {
+            Some(rewrite.mark_lost(&self.tail.epochs, header))
+        } else {
+            let cx = &mut RepairContext { io, common: &mut self.common, reads: &mut self.reads };
+            self.damage.continue_repair(cx, &self.tail, |repair, cx| repair.mark_lost(cx, header))
         };
+        let Some(is_marked) = outcome else { return false };
         self.advance(io);
         is_marked
     }

@@ -44,19 +44,14 @@ pub struct EntrySpec<'a> {
 impl<'a> EntrySpec<'a> {
     /// An entry that the log writes by itself.
     pub fn own(kind: EntryKind, partition: PartitionId, body: &'a [u8]) -> Self {
-        let body = Body::Bytes(body);
-        let partition_at = 0;
-        let record_count = 0;
-        let crc_checked = true;
-        let access = ReserveAccess::All;
         Self {
             kind,
             partition,
-            partition_at,
-            record_count,
-            body,
-            crc_checked,
-            access,
+            partition_at: 0,
+            record_count: 0,
+            body: Body::Bytes(body),
+            crc_checked: true,
+            access: ReserveAccess::All,
             append_time_max: i64::MAX,
         }
     }
