@@ -313,99 +313,75 @@ impl FailedPrecondition {
                 | Self::ReassignmentInProgress { .. }
         )
     }
+}
 
-    /// Returns the number, lane, broker and entries fields for the wire. 0 means none.
-    #[must_use]
-    pub const fn to_wire(self) -> (u8, u32, u32, u64) {
-        match self {
-            Self::NoCluster => (1, 0, 0, 0),
-            Self::UnknownBroker { broker } => (2, 0, broker.0, 0),
-            Self::UnknownLane { lane } => (3, lane.0, 0, 0),
-            Self::NotReplicated { lane } => (4, lane.0, 0, 0),
-            Self::NoReplica { lane, broker } => (5, lane.0, broker.0, 0),
-            Self::BrokerUnreachable { broker } => (6, 0, broker.0, 0),
-            Self::Draining { broker } => (7, 0, broker.0, 0),
-            Self::NoLeader { lane } => (8, lane.0, 0, 0),
-            Self::MoveInProgress { lane } => (9, lane.0, 0, 0),
-            Self::Behind { lane, broker, entries } => (10, lane.0, broker.0, entries),
-            Self::NoOtherLeader { lane, broker } => (11, lane.0, broker.0, 0),
-            Self::BadReplicas { lane } => (12, lane.0, 0, 0),
-            Self::SameReplicas { lane } => (13, lane.0, 0, 0),
-            Self::ReassignmentInProgress { lane } => (14, lane.0, 0, 0),
-            Self::LeaderNotInNewReplicas { lane, broker } => (15, lane.0, broker.0, 0),
-            Self::TooFewReplicasRemain { lane } => (16, lane.0, 0, 0),
-            Self::HasReplicas { lane, broker } => (17, lane.0, broker.0, 0),
-            Self::NoOtherBroker { broker } => (18, 0, broker.0, 0),
-            Self::NoQuorumWithout { broker } => (19, 0, broker.0, 0),
-            Self::LaneExists { lane } => (20, lane.0, 0, 0),
-            Self::TooManyLanes { lane } => (21, lane.0, 0, 0),
-            Self::SuccessorUnreachable { broker } => (22, 0, broker.0, 0),
-            Self::TooFewBrokers { count } => (23, 0, 0, count),
-            Self::BadReplicaCount => (24, 0, 0, 0),
-            Self::QuorumTooSmall { count } => (25, 0, 0, count),
-            Self::UnknownDisk { broker, disk } => (26, 0, broker.0, disk),
-            Self::NoRoom { lane, broker, bytes } => (27, lane.0, broker.0, bytes),
-            Self::OnlyCopyLost { lane, broker } => (28, lane.0, broker.0, 0),
-            Self::BrokerTooOld { broker, version } => (29, 0, broker.0, version),
-            Self::OnlyCopyDamaged { lane, broker } => (30, lane.0, broker.0, 0),
-            Self::ReplicaDamaged { lane, broker } => (31, lane.0, broker.0, 0),
-            Self::DiskReserved { lane, broker } => (40, lane.0, broker.0, 0),
+/// Derives both directions of a precondition's wire form from one table. The first line names the three wire fields.
+/// Each row has a variant's number, and assigns wire fields to the variant's fields.
+macro_rules! precondition_numbers {
+    (|$lane:ident, $broker:ident, $entries:ident| $( $number:literal => $variant:ident $fields:tt, )*) => {
+        impl FailedPrecondition {
+            /// Returns the number, lane, broker and entries fields for the wire. 0 means none.
+            #[must_use]
+            pub const fn to_wire(self) -> (u8, u32, u32, u64) {
+                // A variant's pattern shadows the wire fields that it uses, so the others stay 0.
+                let ($lane, $broker, $entries) = (LaneId(0), BrokerId(0), 0);
+                match self {
+                    $( Self::$variant $fields => ($number, $lane.0, $broker.0, $entries), )*
+                }
+            }
+
+            /// Inverse of [`Self::to_wire`]. Fields that the condition does not have must be 0.
+            ///
+            /// # Errors
+            /// If the number is unknown, or an unused field is not 0.
+            pub fn from_wire(number: u8, lane: u32, broker: u32, entries: u64) -> Result<Self, MalformedError> {
+                let parts = (number, lane, broker, entries);
+                let ($lane, $broker, $entries) = (LaneId(lane), BrokerId(broker), entries);
+                let obstacle = match number {
+                    $( $number => Self::$variant $fields, )*
+                    _ => return Err(MalformedError::new("operate: unknown precondition")),
+                };
+                check(obstacle.to_wire() == parts, "operate: an unused field of the precondition is not zero")?;
+                Ok(obstacle)
+            }
         }
-    }
+    };
+}
 
-    /// Inverse of [`Self::to_wire`]. Fields that the condition does not have must be 0.
-    ///
-    /// # Errors
-    /// If the number is unknown, or an unused field is not 0.
-    pub fn from_wire(
-        number: u8,
-        lane: u32,
-        broker: u32,
-        entries: u64,
-    ) -> Result<Self, MalformedError> {
-        let parts = (number, lane, broker, entries);
-        let (lane, broker) = (LaneId(lane), BrokerId(broker));
-        let obstacle = match number {
-            1 => Self::NoCluster,
-            2 => Self::UnknownBroker { broker },
-            3 => Self::UnknownLane { lane },
-            4 => Self::NotReplicated { lane },
-            5 => Self::NoReplica { lane, broker },
-            6 => Self::BrokerUnreachable { broker },
-            7 => Self::Draining { broker },
-            8 => Self::NoLeader { lane },
-            9 => Self::MoveInProgress { lane },
-            10 => Self::Behind { lane, broker, entries },
-            11 => Self::NoOtherLeader { lane, broker },
-            12 => Self::BadReplicas { lane },
-            13 => Self::SameReplicas { lane },
-            14 => Self::ReassignmentInProgress { lane },
-            15 => Self::LeaderNotInNewReplicas { lane, broker },
-            16 => Self::TooFewReplicasRemain { lane },
-            17 => Self::HasReplicas { lane, broker },
-            18 => Self::NoOtherBroker { broker },
-            19 => Self::NoQuorumWithout { broker },
-            20 => Self::LaneExists { lane },
-            21 => Self::TooManyLanes { lane },
-            22 => Self::SuccessorUnreachable { broker },
-            23 => Self::TooFewBrokers { count: entries },
-            24 => Self::BadReplicaCount,
-            25 => Self::QuorumTooSmall { count: entries },
-            26 => Self::UnknownDisk { broker, disk: entries },
-            27 => Self::NoRoom { lane, broker, bytes: entries },
-            28 => Self::OnlyCopyLost { lane, broker },
-            29 => Self::BrokerTooOld { broker, version: entries },
-            30 => Self::OnlyCopyDamaged { lane, broker },
-            31 => Self::ReplicaDamaged { lane, broker },
-            40 => Self::DiskReserved { lane, broker },
-            _ => return Err(MalformedError::new("operate: unknown precondition")),
-        };
-        check(
-            obstacle.to_wire() == parts,
-            "operate: an unused field of the precondition is not zero",
-        )?;
-        Ok(obstacle)
-    }
+precondition_numbers! {
+    |lane, broker, entries|
+    1 => NoCluster {},
+    2 => UnknownBroker { broker },
+    3 => UnknownLane { lane },
+    4 => NotReplicated { lane },
+    5 => NoReplica { lane, broker },
+    6 => BrokerUnreachable { broker },
+    7 => Draining { broker },
+    8 => NoLeader { lane },
+    9 => MoveInProgress { lane },
+    10 => Behind { lane, broker, entries },
+    11 => NoOtherLeader { lane, broker },
+    12 => BadReplicas { lane },
+    13 => SameReplicas { lane },
+    14 => ReassignmentInProgress { lane },
+    15 => LeaderNotInNewReplicas { lane, broker },
+    16 => TooFewReplicasRemain { lane },
+    17 => HasReplicas { lane, broker },
+    18 => NoOtherBroker { broker },
+    19 => NoQuorumWithout { broker },
+    20 => LaneExists { lane },
+    21 => TooManyLanes { lane },
+    22 => SuccessorUnreachable { broker },
+    23 => TooFewBrokers { count: entries },
+    24 => BadReplicaCount {},
+    25 => QuorumTooSmall { count: entries },
+    26 => UnknownDisk { broker, disk: entries },
+    27 => NoRoom { lane, broker, bytes: entries },
+    28 => OnlyCopyLost { lane, broker },
+    29 => BrokerTooOld { broker, version: entries },
+    30 => OnlyCopyDamaged { lane, broker },
+    31 => ReplicaDamaged { lane, broker },
+    40 => DiskReserved { lane, broker },
 }
 
 /// Result of an operation.
