@@ -4,8 +4,8 @@ use std::fmt;
 
 use crate::time::Wall;
 
-macro_rules! identifier {
-    ($(#[$doc:meta])* $name:ident($inner:ty)) => {
+macro_rules! identifiers {
+    ($( $(#[$doc:meta])* $name:ident($inner:ty); )*) => { $(
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
         pub struct $name(pub $inner);
@@ -21,7 +21,7 @@ macro_rules! identifier {
                 fmt::Display::fmt(&self.0, f)
             }
         }
-    };
+    )* };
 }
 
 macro_rules! position {
@@ -50,50 +50,40 @@ macro_rules! position {
     };
 }
 
-identifier! {
+identifiers! {
     /// Position of a record in its partition. Counted from 0 without holes.
-    Offset(u64)
-}
-identifier! {
+    Offset(u64);
+
     /// Log sequence number: position of an entry in its lane. Counted from 0 without holes.
-    Lsn(u64)
-}
-identifier! {
+    Lsn(u64);
+
     /// A leadership period of a lane, like Raft's term. Monotonically increasing. 0 means "none yet".
-    Epoch(u64)
-}
-identifier! {
+    Epoch(u64);
+
     /// A partition of a topic. Unique in the cluster, and never reused.
-    PartitionId(u32)
-}
-identifier! {
+    PartitionId(u32);
+
     /// A topic. Unique in the cluster, and never reused after a deletion.
-    TopicId(u32)
-}
-identifier! {
+    TopicId(u32);
+
     /// A lane: a replicated, segmented log that holds many partitions. Lane 0 holds the metadata.
-    LaneId(u32)
-}
-identifier! {
+    LaneId(u32);
+
     /// A shard: the part of a broker that runs on one CPU core. `ShardId::ANY` in a preamble means "the shard that
     /// accepts the connection".
-    ShardId(u16)
-}
-identifier! {
+    ShardId(u16);
+
     /// A cluster. Chosen at random when its first broker starts.
-    ClusterId(u128)
-}
-identifier! {
+    ClusterId(u128);
+
     /// A broker of a cluster. Chosen by the operator. 0 means "none".
-    BrokerId(u32)
-}
-identifier! {
+    BrokerId(u32);
+
     /// One lifetime of a broker's data directories. Changes when they are recreated.
-    Incarnation(u64)
-}
-identifier! {
+    Incarnation(u64);
+
     /// A producer's identity for deduplication. Below 2^63, or [`ProducerId::NONE`].
-    ProducerId(u64)
+    ProducerId(u64);
 }
 
 position!(Offset);

@@ -320,6 +320,8 @@ macro_rules! topic_reply {
                 wire::$name::create(builder, &wire::$args { topic }).as_union_value()
             }
         }
+
+        message!($name);
     };
 }
 
@@ -555,8 +557,4 @@ topic_reply! {
 }
 
 message!(TopicCreate);
-message!(TopicCreateReply);
-message!(TopicDescribeReply);
 message!(TopicAlter);
-message!(TopicAlterReply);
-message!(TopicUndeleteReply);
