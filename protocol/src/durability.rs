@@ -1,57 +1,32 @@
 //! Durability levels: what must have happened to a batch before it is acknowledged. The level is chosen per request,
 //! and the acknowledgment reports the level that was reached.
 
-use std::fmt;
 use std::str::FromStr;
 
-/// A durability level. The type is not ordered, because [`Durability::LeaderDurable`] and [`Durability::QuorumMemory`]
-/// cannot be compared. Use [`is_durable`](Self::is_durable) and [`is_quorum`](Self::is_quorum).
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-#[repr(u8)]
-pub enum Durability {
-    /// No acknowledgment. Errors are still reported.
-    None = 0,
-    /// In the leader's memory.
-    LeaderMemory = 1,
-    /// On the leader's disk: covered by a completed fsync. If the followers are faster, the batch is acknowledged as
-    /// [`Self::QuorumDurable`] instead.
-    LeaderDurable = 2,
-    /// In the memory of a quorum.
-    QuorumMemory = 3,
-    /// On the disks of a quorum.
-    #[default]
-    QuorumDurable = 4,
+use crate::wire_enum::wire_enum;
+
+wire_enum! {
+    /// A durability level. The type is not ordered, because [`Durability::LeaderDurable`] and
+    /// [`Durability::QuorumMemory`] cannot be compared. Use [`is_durable`](Self::is_durable) and
+    /// [`is_quorum`](Self::is_quorum).
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+    pub enum Durability {
+        /// No acknowledgment. Errors are still reported.
+        None = 0 => "none",
+        /// In the leader's memory.
+        LeaderMemory = 1 => "leader_memory",
+        /// On the leader's disk: covered by a completed fsync. If the followers are faster, the batch is acknowledged
+        /// as [`Self::QuorumDurable`] instead.
+        LeaderDurable = 2 => "leader_durable",
+        /// In the memory of a quorum.
+        QuorumMemory = 3 => "quorum_memory",
+        /// On the disks of a quorum.
+        #[default]
+        QuorumDurable = 4 => "quorum_durable",
+    }
 }
 
 impl Durability {
-    /// All levels, ordered by number.
-    pub const ALL: [Self; 5] = [
-        Self::None,
-        Self::LeaderMemory,
-        Self::LeaderDurable,
-        Self::QuorumMemory,
-        Self::QuorumDurable,
-    ];
-
-    /// Returns the level with this number, or `None` if there is none.
-    #[inline]
-    pub const fn from_wire(value: u8) -> Option<Self> {
-        match value {
-            0 => Some(Self::None),
-            1 => Some(Self::LeaderMemory),
-            2 => Some(Self::LeaderDurable),
-            3 => Some(Self::QuorumMemory),
-            4 => Some(Self::QuorumDurable),
-            _ => None,
-        }
-    }
-
-    /// Number of the level on the wire.
-    #[inline]
-    pub const fn to_wire(self) -> u8 {
-        self as u8
-    }
-
     /// Whether the broker acknowledges success.
     pub const fn is_acknowledged(self) -> bool {
         !matches!(self, Self::None)
@@ -65,23 +40,6 @@ impl Durability {
     /// Whether the acknowledgment waits for a quorum.
     pub const fn is_quorum(self) -> bool {
         matches!(self, Self::QuorumMemory | Self::QuorumDurable)
-    }
-
-    /// Name of the level in configuration and reports.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::None => "none",
-            Self::LeaderMemory => "leader_memory",
-            Self::LeaderDurable => "leader_durable",
-            Self::QuorumMemory => "quorum_memory",
-            Self::QuorumDurable => "quorum_durable",
-        }
-    }
-}
-
-impl fmt::Display for Durability {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name())
     }
 }
 

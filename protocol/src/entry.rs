@@ -21,6 +21,7 @@ use crate::batch::BATCH_FORMAT;
 use crate::checksum::{Crc, crc32c};
 use crate::ids::{Epoch, LaneId, Lsn, Offset, PartitionId};
 use crate::layout::{field, i64_at, pad8, put, u16_at, u32_at, u64_at};
+use crate::wire_enum::wire_enum;
 
 /// Length of an entry header.
 pub const ENTRY_HEADER_BYTES: usize = 64;
@@ -60,80 +61,37 @@ pub const fn entry_bytes(body_len: usize) -> usize {
     ENTRY_HEADER_BYTES + pad8(body_len)
 }
 
-/// Type of an entry's body.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[repr(u8)]
-pub enum EntryKind {
-    /// A batch of records, as its producer sent it.
-    Batch = 1,
-    /// Start of a leader's epoch.
-    EpochStart = 2,
-    /// Offsets and state of consumer groups.
-    GroupOffsets = 3,
-    /// Leases and redelivery state of queues.
-    QueueState = 4,
-    /// Sequences of producers, for deduplication.
-    ProducerState = 5,
-    /// New log start offsets of partitions.
-    LogStart = 6,
-    /// Snapshot of the lane's state before this entry. It is a local entry if its partition is [`LOCAL_PARTITION`].
-    Checkpoint = 9,
-    /// A local entry without content. It is written when a lane becomes idle, and records the lane's durable LSN.
-    Padding = 10,
-    /// A metadata change in the format that predates the Raft group. No longer read.
-    Metadata = 11,
-    /// A record of the metadata Raft group.
-    Consensus = 12,
-    /// Stands for committed entries that the cleaner has removed. All those entries belong to one epoch. See
-    /// [`EntryHeader::gap`].
-    Gap = 13,
-    /// The lane's full state, written by its leader. It replaces the entries that earlier gaps stand for.
-    LaneCheckpoint = 14,
-    /// The start or end of a transaction in the lane.
-    Transaction = 15,
-}
-
-impl EntryKind {
-    /// All kinds, ordered by number.
-    pub const ALL: [Self; 13] = [
-        Self::Batch,
-        Self::EpochStart,
-        Self::GroupOffsets,
-        Self::QueueState,
-        Self::ProducerState,
-        Self::LogStart,
-        Self::Checkpoint,
-        Self::Padding,
-        Self::Metadata,
-        Self::Consensus,
-        Self::Gap,
-        Self::LaneCheckpoint,
-        Self::Transaction,
-    ];
-
-    /// Returns the kind with this number, or `None` if it is unknown to this version.
-    pub const fn from_wire(value: u8) -> Option<Self> {
-        match value {
-            1 => Some(Self::Batch),
-            2 => Some(Self::EpochStart),
-            3 => Some(Self::GroupOffsets),
-            4 => Some(Self::QueueState),
-            5 => Some(Self::ProducerState),
-            6 => Some(Self::LogStart),
-            9 => Some(Self::Checkpoint),
-            10 => Some(Self::Padding),
-            11 => Some(Self::Metadata),
-            12 => Some(Self::Consensus),
-            13 => Some(Self::Gap),
-            14 => Some(Self::LaneCheckpoint),
-            15 => Some(Self::Transaction),
-            _ => None,
-        }
-    }
-
-    /// Number of the kind on the wire and on disk.
-    pub const fn to_wire(self) -> u8 {
-        self as u8
+wire_enum! {
+    /// Type of an entry's body.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+    pub enum EntryKind {
+        /// A batch of records, as its producer sent it.
+        Batch = 1,
+        /// Start of a leader's epoch.
+        EpochStart = 2,
+        /// Offsets and state of consumer groups.
+        GroupOffsets = 3,
+        /// Leases and redelivery state of queues.
+        QueueState = 4,
+        /// Sequences of producers, for deduplication.
+        ProducerState = 5,
+        /// New log start offsets of partitions.
+        LogStart = 6,
+        /// Snapshot of the lane's state before this entry. It is a local entry if its partition is [`LOCAL_PARTITION`].
+        Checkpoint = 9,
+        /// A local entry without content. It is written when a lane becomes idle, and records the lane's durable LSN.
+        Padding = 10,
+        /// A metadata change in the format that predates the Raft group. No longer read.
+        Metadata = 11,
+        /// A record of the metadata Raft group.
+        Consensus = 12,
+        /// Stands for committed entries that the cleaner has removed. All those entries belong to one epoch. See
+        /// [`EntryHeader::gap`].
+        Gap = 13,
+        /// The lane's full state, written by its leader. It replaces the entries that earlier gaps stand for.
+        LaneCheckpoint = 14,
+        /// The start or end of a transaction in the lane.
+        Transaction = 15,
     }
 }
 

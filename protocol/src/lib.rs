@@ -69,6 +69,7 @@ pub mod secret;
 pub mod shell;
 pub mod text_file;
 pub mod time;
+mod wire_enum;
 
 pub use durability::Durability;
 pub use error_code::ErrorCode;

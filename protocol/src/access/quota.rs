@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::{NameError, Pattern, Principal, WILDCARD};
 use crate::message::{CLIENT_LABEL_BYTES_MAX, check_topic_name};
+use crate::wire_enum::wire_enum;
 
 /// The maximum limit for all quotas except disk quotas.
 pub const QUOTA_LIMIT_MAX: u64 = 1 << 40;
@@ -11,65 +12,26 @@ pub const QUOTA_LIMIT_MAX: u64 = 1 << 40;
 /// Maximum number of disk quotas. Brokers exchange the usage of each disk quota once per second.
 pub const DISK_QUOTAS_MAX: usize = 1_024;
 
-/// The resource that a quota limits. All kinds except `Partitions` and `Disk` apply per broker.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum QuotaKind {
-    /// Bytes of produced batches per second.
-    BytesIn = 1,
-    /// Bytes of fetched records per second, from topics and from queues.
-    BytesOut = 2,
-    /// Requests per second. Each batch counts as one request. Heartbeats, commits and acknowledgments do not count.
-    Requests = 3,
-    /// Open connections.
-    Connections = 4,
-    /// New producer ids per minute. An id counts once for each partition that it writes to.
-    ProducerIds = 5,
-    /// Number of partitions in the topics that the principal has created, cluster-wide.
-    Partitions = 6,
-    /// Total size in bytes of the records retained by a set of topics, cluster-wide. Each record counts once.
-    Disk = 7,
-    /// Estimated CPU time for requests, in percent of one core. Kafka calls this `request_percentage`.
-    CpuPercent = 8,
-}
-
-impl QuotaKind {
-    /// All kinds, ordered by number.
-    pub const ALL: [Self; 8] = [
-        Self::BytesIn,
-        Self::BytesOut,
-        Self::Requests,
-        Self::Connections,
-        Self::ProducerIds,
-        Self::Partitions,
-        Self::Disk,
-        Self::CpuPercent,
-    ];
-
-    /// Returns the kind with this number.
-    #[must_use]
-    pub fn from_wire(number: u8) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.to_wire() == number)
-    }
-
-    /// Number of the kind on the wire.
-    #[must_use]
-    pub const fn to_wire(self) -> u8 {
-        self as u8
-    }
-
-    /// The name used in the options of `corelog quota`.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::BytesIn => "bytes-in",
-            Self::BytesOut => "bytes-out",
-            Self::Requests => "requests",
-            Self::Connections => "connections",
-            Self::ProducerIds => "producer-ids",
-            Self::Partitions => "partitions",
-            Self::Disk => "disk",
-            Self::CpuPercent => "cpu-percent",
-        }
+wire_enum! {
+    /// The resource that a quota limits. All kinds except `Partitions` and `Disk` apply per broker.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum QuotaKind {
+        /// Bytes of produced batches per second.
+        BytesIn = 1 => "bytes-in",
+        /// Bytes of fetched records per second, from topics and from queues.
+        BytesOut = 2 => "bytes-out",
+        /// Requests per second. Each batch counts as one request. Heartbeats, commits and acknowledgments do not count.
+        Requests = 3 => "requests",
+        /// Open connections.
+        Connections = 4 => "connections",
+        /// New producer ids per minute. An id counts once for each partition that it writes to.
+        ProducerIds = 5 => "producer-ids",
+        /// Number of partitions in the topics that the principal has created, cluster-wide.
+        Partitions = 6 => "partitions",
+        /// Total size in bytes of the records retained by a set of topics, cluster-wide. Each record counts once.
+        Disk = 7 => "disk",
+        /// Estimated CPU time for requests, in percent of one core. Kafka calls this `request_percentage`.
+        CpuPercent = 8 => "cpu-percent",
     }
 }
 
@@ -249,10 +211,4 @@ pub struct DiskQuotaUse {
     pub topics: Pattern,
     /// Size of the records that these topics retain, counting one replica.
     pub bytes: u64,
-}
-
-impl fmt::Display for QuotaKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name())
-    }
 }

@@ -1,12 +1,12 @@
 //! The batch header: the fixed-size part before the records.
 
-use std::fmt;
 use std::str::FromStr;
 
 use super::error::BatchError;
 use crate::checksum::seal_body;
 use crate::ids::ProducerId;
 use crate::layout::{field, put};
+use crate::wire_enum::wire_enum;
 
 /// Length of a batch header: Kafka's 61 bytes without the first 17, which are part of the entry header.
 pub const BATCH_HEADER_BYTES: usize = 44;
@@ -38,59 +38,21 @@ pub const fn advance_sequence(sequence: u32, count: u32) -> u32 {
     sequence.wrapping_add(count) & SEQUENCE_MAX
 }
 
-/// Compression of the records. All records of a batch are compressed as one block.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-#[repr(u8)]
-pub enum Compression {
-    /// Not compressed.
-    #[default]
-    None = 0,
-    /// Gzip.
-    Gzip = 1,
-    /// Snappy.
-    Snappy = 2,
-    /// LZ4.
-    Lz4 = 3,
-    /// Zstandard.
-    Zstd = 4,
-}
-
-impl Compression {
-    /// All codecs, ordered by number.
-    pub const ALL: [Self; 5] = [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
-
-    /// Returns the codec with this number, or `None` if it is unknown to this version.
-    pub const fn from_wire(value: u8) -> Option<Self> {
-        match value {
-            0 => Some(Self::None),
-            1 => Some(Self::Gzip),
-            2 => Some(Self::Snappy),
-            3 => Some(Self::Lz4),
-            4 => Some(Self::Zstd),
-            _ => None,
-        }
-    }
-
-    /// Number of the codec in the attributes.
-    pub const fn to_wire(self) -> u8 {
-        self as u8
-    }
-
-    /// Name of the codec in configuration and reports.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::None => "none",
-            Self::Gzip => "gzip",
-            Self::Snappy => "snappy",
-            Self::Lz4 => "lz4",
-            Self::Zstd => "zstd",
-        }
-    }
-}
-
-impl fmt::Display for Compression {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name())
+wire_enum! {
+    /// Compression of the records. All records of a batch are compressed as one block.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+    pub enum Compression {
+        /// Not compressed.
+        #[default]
+        None = 0 => "none",
+        /// Gzip.
+        Gzip = 1 => "gzip",
+        /// Snappy.
+        Snappy = 2 => "snappy",
+        /// LZ4.
+        Lz4 = 3 => "lz4",
+        /// Zstandard.
+        Zstd = 4 => "zstd",
     }
 }
 

@@ -6,6 +6,7 @@ use super::fields::{Field, Mirror, messages, tables};
 use super::{STRING_BYTES_MAX, TABLES_MAX, check, message, read_root, read_root_within, sealed};
 use crate::generated::health as wire;
 use crate::malformed::MalformedError;
+use crate::wire_enum::wire_enum;
 
 /// Maximum length of a bucket URL in bytes.
 pub const BUCKET_URL_BYTES_MAX: usize = 512;
@@ -40,97 +41,58 @@ pub fn check_bucket_url(url: &str) -> Result<(), &'static str> {
     }
 }
 
-/// The cluster's relationship to its bucket.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum BucketState {
-    /// The cluster has never had a bucket.
-    #[default]
-    None,
-    /// The brokers are testing whether they can write, read and delete objects in the bucket.
-    Attaching,
-    /// The cluster uploads, evicts and takes restore points.
-    Owner,
-    /// The cluster uses the bucket only to read records that were previously evicted from the disks.
-    ReadOnly,
-}
-
-impl BucketState {
-    /// All states, in the order of their numbers on the wire.
-    pub const ALL: [Self; 4] = [Self::None, Self::Attaching, Self::Owner, Self::ReadOnly];
-
-    /// The name in JSON and metrics.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::None => "none",
-            Self::Attaching => "attaching",
-            Self::Owner => "owner",
-            Self::ReadOnly => "read_only",
-        }
+wire_enum! {
+    /// The cluster's relationship to its bucket.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+    pub enum BucketState {
+        /// The cluster has never had a bucket.
+        #[default]
+        None = 0 => "none",
+        /// The brokers are testing whether they can write, read and delete objects in the bucket.
+        Attaching = 1 => "attaching",
+        /// The cluster uploads, evicts and takes restore points.
+        Owner = 2 => "owner",
+        /// The cluster uses the bucket only to read records that were previously evicted from the disks.
+        ReadOnly = 3 => "read_only",
     }
 }
 
-/// Result of the last bucket inspection. Records are only evicted from the disks while the bucket is intact.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum BucketIntegrity {
-    /// An inspection is due, or the cluster is repairing the bucket.
-    #[default]
-    Pending,
-    /// The bucket has all objects that the cluster needs.
-    Intact,
-    /// Records are lost, or the cluster's claim is missing.
-    Damaged,
-}
-
-impl BucketIntegrity {
-    /// All values, in the order of their numbers on the wire.
-    pub const ALL: [Self; 3] = [Self::Pending, Self::Intact, Self::Damaged];
-
-    /// The name in JSON.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Pending => "pending",
-            Self::Intact => "intact",
-            Self::Damaged => "damaged",
-        }
+wire_enum! {
+    /// Result of the last bucket inspection. Records are only evicted from the disks while the bucket is intact.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+    pub enum BucketIntegrity {
+        /// An inspection is due, or the cluster is repairing the bucket.
+        #[default]
+        Pending = 0 => "pending",
+        /// The bucket has all objects that the cluster needs.
+        Intact = 1 => "intact",
+        /// Records are lost, or the cluster's claim is missing.
+        Damaged = 2 => "damaged",
     }
 }
 
-/// An operator request for the bucket. The work continues after the reply.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum BucketAction {
-    /// Takes a restore point.
-    #[default]
-    Checkpoint,
-    /// Reads every object that is needed by readers or by restore points.
-    Verify,
-    /// Keeps all restore points and objects, until `Release`.
-    Hold,
-    /// Ends `Hold`.
-    Release,
-    /// Attaches a bucket. If it is already the current bucket, this only changes the settings.
-    Attach,
-    /// Stops all writes to the bucket. Records that were evicted from the disks are still read from the bucket.
-    Detach,
-    /// Continues without the records that the last inspection found to be lost.
-    AcceptLoss,
-    /// Searches for the lost records again. The integrity is pending until the search finishes.
-    Recheck,
-}
-
-impl BucketAction {
-    /// All actions, in the order of their numbers on the wire.
-    pub const ALL: [Self; 8] = [
-        Self::Checkpoint,
-        Self::Verify,
-        Self::Hold,
-        Self::Release,
-        Self::Attach,
-        Self::Detach,
-        Self::AcceptLoss,
-        Self::Recheck,
-    ];
+wire_enum! {
+    /// An operator request for the bucket. The work continues after the reply.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+    pub enum BucketAction {
+        /// Takes a restore point.
+        #[default]
+        Checkpoint = 0,
+        /// Reads every object that is needed by readers or by restore points.
+        Verify = 1,
+        /// Keeps all restore points and objects, until `Release`.
+        Hold = 2,
+        /// Ends `Hold`.
+        Release = 3,
+        /// Attaches a bucket. If it is already the current bucket, this only changes the settings.
+        Attach = 4,
+        /// Stops all writes to the bucket. Records that were evicted from the disks are still read from the bucket.
+        Detach = 5,
+        /// Continues without the records that the last inspection found to be lost.
+        AcceptLoss = 6,
+        /// Searches for the lost records again. The integrity is pending until the search finishes.
+        Recheck = 7,
+    }
 }
 
 /// Request for the bucket's state. A broker responds even without a quorum.

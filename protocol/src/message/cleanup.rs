@@ -1,13 +1,13 @@
 //! A topic's cleanup settings: whether records are removed by retention, by key compaction, or once queues have
 //! finished them.
 
-use std::fmt;
 use std::str::FromStr;
 
 use flatbuffers::{FlatBufferBuilder, WIPOffset};
 
 use crate::generated::topics as wire;
 use crate::malformed::MalformedError;
+use crate::wire_enum::wire_enum;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
@@ -18,49 +18,27 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// this config when the caller explicitly asks for a retention of 30 days.
 pub const RETENTION_MS_DEFAULT: u64 = 30 * DAY_MS;
 
-/// Which records a topic removes, as Kafka's `cleanup.policy`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[repr(u8)]
-pub enum CleanupPolicy {
-    /// Records beyond the retention by age or size are removed.
-    #[default]
-    Delete = 0,
-    /// A record is removed if a later one has the same key. The topic has no retention by age or size.
-    Compact = 1,
-    /// Records are both compacted and subject to retention, which removes even the latest record of a key.
-    CompactDelete = 2,
-    /// A record is removed when every work queue of the topic has finished it. A topic without queues keeps its
-    /// records. If the topic has a retention limit, retention removes even unfinished jobs.
-    Queue = 3,
+wire_enum! {
+    /// Which records a topic removes, as Kafka's `cleanup.policy`.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub enum CleanupPolicy {
+        /// Records beyond the retention by age or size are removed.
+        #[default]
+        Delete = 0 => "delete",
+        /// A record is removed if a later one has the same key. The topic has no retention by age or size.
+        Compact = 1 => "compact",
+        /// Records are both compacted and subject to retention, which removes even the latest record of a key.
+        CompactDelete = 2 => "compact,delete",
+        /// A record is removed when every work queue of the topic has finished it. A topic without queues keeps its
+        /// records. If the topic has a retention limit, retention removes even unfinished jobs.
+        Queue = 3 => "queue",
+    }
 }
 
 impl CleanupPolicy {
-    const ALL: [Self; 4] = [Self::Delete, Self::Compact, Self::CompactDelete, Self::Queue];
-
-    /// Returns the policy with this number, or `None` if this version does not know it.
-    pub fn from_wire(number: u8) -> Option<Self> {
-        Self::ALL.into_iter().find(|policy| *policy as u8 == number)
-    }
-
     /// Whether the topic is compacted, so that every record needs a key.
     pub const fn compacts(self) -> bool {
         matches!(self, Self::Compact | Self::CompactDelete)
-    }
-
-    /// Name of the policy, as in Kafka.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Delete => "delete",
-            Self::Compact => "compact",
-            Self::CompactDelete => "compact,delete",
-            Self::Queue => "queue",
-        }
-    }
-}
-
-impl fmt::Display for CleanupPolicy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name())
     }
 }
 

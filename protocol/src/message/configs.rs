@@ -5,6 +5,7 @@ use flatbuffers::{FlatBufferBuilder, ForwardsUOffset, Vector, WIPOffset};
 use super::{check, text};
 use crate::generated::topics as wire;
 use crate::malformed::MalformedError;
+use crate::wire_enum::wire_enum;
 
 /// Maximum number of configs or config changes in a message.
 pub const TOPIC_CONFIGS_MAX: usize = 64;
@@ -118,25 +119,18 @@ pub struct ConfigChange {
     pub value: String,
 }
 
-/// The kind of a [`ConfigChange`]. The numbers are those of Kafka's IncrementalAlterConfigs.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-pub enum ConfigAction {
-    /// Replaces the value.
-    Set = 0,
-    /// Resets the config to its default.
-    Delete = 1,
-    /// Adds items to a list, unless they are already present.
-    Append = 2,
-    /// Removes items from a list.
-    Subtract = 3,
-}
-
-impl ConfigAction {
-    /// Returns the action with this number, or `None` if this version does not know it.
-    pub fn from_wire(number: u8) -> Option<Self> {
-        let all = [Self::Set, Self::Delete, Self::Append, Self::Subtract];
-        all.into_iter().find(|action| *action as u8 == number)
+wire_enum! {
+    /// The kind of a [`ConfigChange`]. The numbers are those of Kafka's IncrementalAlterConfigs.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum ConfigAction {
+        /// Replaces the value.
+        Set = 0,
+        /// Resets the config to its default.
+        Delete = 1,
+        /// Adds items to a list, unless they are already present.
+        Append = 2,
+        /// Removes items from a list.
+        Subtract = 3,
     }
 }
 

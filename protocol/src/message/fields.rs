@@ -51,8 +51,18 @@ macro_rules! field {
 
 type List<'a, T> = Vector<'a, ForwardsUOffset<T>>;
 
-fn variant<T: Copy>(all: &[T], number: u8) -> Result<T, MalformedError> {
-    all.get(usize::from(number)).copied().ok_or(MalformedError::new("unknown enum value"))
+const UNKNOWN_VARIANT: MalformedError = MalformedError::new("unknown enum value");
+
+/// Lets enums that are defined with `wire_enum!` be fields.
+macro_rules! enum_fields {
+    ($( $enum:ty, )*) => { $(
+        field!([] $enum, u8, u8, |value| Self::from_wire(value).ok_or(UNKNOWN_VARIANT), |own, _| own.to_wire());
+    )* };
+}
+
+enum_fields! {
+    AckAction, Assigner, BucketAction, BucketIntegrity, BucketState, EditAction, GroupState,
+    HealingState, MoveAction, MovePhase, PendingState, Severity, SlowOutcome, TransactionState,
 }
 
 field!([] bool, bool, bool, |value| Ok(value), |own, _| *own);
@@ -81,22 +91,8 @@ field!(
 field!([] Offset, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
 field!([] Epoch, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
 field!([] ProducerId, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
-field!([] TransactionState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] BrokerId, u32, u32, |value| Ok(Self(value)), |own, _| own.0);
-field!([] Severity, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
-field!([] HealingState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
-field!([] BucketAction, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
-field!([] BucketIntegrity, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
-field!([] BucketState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
-field!([] MovePhase, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
-field!([] MoveAction, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
-field!([] Assigner, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
-field!([] GroupState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
-field!([] PendingState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
-field!([] EditAction, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] ShardId, u16, u16, |value| Ok(Self(value)), |own, _| own.0);
-field!([] SlowOutcome, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
-field!([] AckAction, u8, u8, |value| variant(&Self::ALL, value.wrapping_sub(1)), |own, _| *own as u8);
 field!(
     [] Option<Vec<u8>>, Option<Vector<'a, u8>>, Option<WIPOffset<Vector<'a, u8>>>,
     |value| Ok(value.map(|it| it.bytes().to_vec())),
@@ -109,7 +105,9 @@ field!(
 );
 field!(
     [] Vec<LeaseEnd>, Option<Vector<'a, u8>>, Option<WIPOffset<Vector<'a, u8>>>,
-    |value| value.iter().flatten().map(|number| variant(&LeaseEnd::ALL, number)).collect(),
+    |value| {
+        value.iter().flatten().map(|number| LeaseEnd::from_wire(number).ok_or(UNKNOWN_VARIANT)).collect()
+    },
     |own, builder| {
         (!own.is_empty()).then(|| builder.create_vector_from_iter(own.iter().map(|end| *end as u8)))
     }

@@ -3,8 +3,6 @@
 //! Each group is stored in one partition of the internal topic [`GROUPS_TOPIC`], its coordinator partition. The leader
 //! of that partition is the group's coordinator, and receives all of the group's requests.
 
-use std::fmt;
-
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
 use super::fields::{Field, Mirror, messages, tables};
@@ -16,6 +14,7 @@ use crate::checksum::crc32c;
 use crate::generated::groups as wire;
 use crate::ids::{Epoch, Offset, PartitionId};
 use crate::malformed::MalformedError;
+use crate::wire_enum::wire_enum;
 
 /// The internal topic with the state of all groups. Brokers create it when a client first describes it.
 pub const GROUPS_TOPIC: &str = "__groups";
@@ -60,52 +59,35 @@ fn is_name(name: &str) -> bool {
 /// The [`GroupSummary::protocol_type`] of Kafka's share groups.
 pub const SHARE_PROTOCOL_TYPE: &str = "share";
 
-/// How a group assigns partitions to its members.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum Assigner {
-    /// The coordinator assigns each partition to one member, incrementally.
-    #[default]
-    Broker,
-    /// A member computes the assignment, using data that is opaque to the coordinator. Reserved: brokers refuse it.
-    Member,
-    /// Every member reads all partitions, through a queue. Only Kafka's share groups use this assigner, and brokers
-    /// refuse it in a native join.
-    Shared,
+wire_enum! {
+    /// How a group assigns partitions to its members.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+    pub enum Assigner {
+        /// The coordinator assigns each partition to one member, incrementally.
+        #[default]
+        Broker = 0,
+        /// A member computes the assignment, using data that is opaque to the coordinator. Reserved: brokers refuse it.
+        Member = 1,
+        /// Every member reads all partitions, through a queue. Only Kafka's share groups use this assigner, and brokers
+        /// refuse it in a native join.
+        Shared = 2,
+    }
 }
 
-impl Assigner {
-    /// All assigners, by their number on the wire.
-    pub const ALL: [Self; 3] = [Self::Broker, Self::Member, Self::Shared];
-}
-
-/// Progress of a group towards its target assignment.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum GroupState {
-    /// The group has no members.
-    #[default]
-    Empty,
-    /// Every member owns exactly its target assignment.
-    Stable,
-    /// Partitions are moving between members.
-    Rebalancing,
-    /// The rebalance has made no progress for a whole session timeout, or members keep getting removed from the group
-    /// while processing the same offset.
-    Stuck,
-}
-
-impl GroupState {
-    /// All states, by their number on the wire.
-    pub const ALL: [Self; 4] = [Self::Empty, Self::Stable, Self::Rebalancing, Self::Stuck];
-}
-
-impl fmt::Display for GroupState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Empty => "empty",
-            Self::Stable => "stable",
-            Self::Rebalancing => "rebalancing",
-            Self::Stuck => "stuck",
-        })
+wire_enum! {
+    /// Progress of a group towards its target assignment.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+    pub enum GroupState {
+        /// The group has no members.
+        #[default]
+        Empty = 0 => "empty",
+        /// Every member owns exactly its target assignment.
+        Stable = 1 => "stable",
+        /// Partitions are moving between members.
+        Rebalancing = 2 => "rebalancing",
+        /// The rebalance has made no progress for a whole session timeout, or members keep getting removed from the
+        /// group while processing the same offset.
+        Stuck = 3 => "stuck",
     }
 }
 

@@ -9,6 +9,7 @@ use super::{
 use crate::generated::health as wire;
 use crate::ids::{BrokerId, LaneId, ShardId};
 use crate::malformed::MalformedError;
+use crate::wire_enum::wire_enum;
 
 /// Maximum number of problems in one reply.
 pub const FINDINGS_MAX: usize = 32;
@@ -32,27 +33,15 @@ impl sealed::Table for Health {
     }
 }
 
-/// Severity of a problem.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum Severity {
-    /// The cluster needs attention.
-    #[default]
-    Degraded,
-    /// A quorum, a disk or data is lost.
-    Critical,
-}
-
-impl Severity {
-    /// All values, by their number on the wire.
-    pub const ALL: [Self; 2] = [Self::Degraded, Self::Critical];
-
-    /// Name in lower case.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Degraded => "degraded",
-            Self::Critical => "critical",
-        }
+wire_enum! {
+    /// Severity of a problem.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+    pub enum Severity {
+        /// The cluster needs attention.
+        #[default]
+        Degraded = 0 => "degraded",
+        /// A quorum, a disk or data is lost.
+        Critical = 1 => "critical",
     }
 }
 

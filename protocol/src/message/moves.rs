@@ -11,6 +11,7 @@ use super::{LANES_MAX, TABLES_MAX, check, check_topic_name, message, read_root_w
 use crate::generated::moves as wire;
 use crate::ids::{BrokerId, LaneId, Offset, PartitionId, ShardId};
 use crate::malformed::MalformedError;
+use crate::wire_enum::wire_enum;
 
 /// Maximum number of partitions that move, and pause, together.
 pub const MOVE_PARTITIONS_MAX: usize = 64;
@@ -27,50 +28,34 @@ pub const SEAL_TIMEOUT_MS_MAX: u32 = 30_000;
 /// Each partition has a position for its records, and one for the state of its queues.
 const POSITIONS_MAX: usize = 2 * MOVE_PARTITIONS_MAX;
 
-/// The progress of an unfinished move.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum MovePhase {
-    /// Nothing has been copied.
-    #[default]
-    Planned,
-    /// The target lane accepts records, and the source lane still serves the partitions.
-    Copying,
-    /// The source lane has paused writes, so that the target lane can take over.
-    Sealed,
-}
-
-impl MovePhase {
-    /// All phases, in the order of their numbers on the wire.
-    pub const ALL: [Self; 3] = [Self::Planned, Self::Copying, Self::Sealed];
-
-    /// The name in reports and JSON.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Planned => "planned",
-            Self::Copying => "copying",
-            Self::Sealed => "sealed",
-        }
+wire_enum! {
+    /// The progress of an unfinished move.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+    pub enum MovePhase {
+        /// Nothing has been copied.
+        #[default]
+        Planned = 0 => "planned",
+        /// The target lane accepts records, and the source lane still serves the partitions.
+        Copying = 1 => "copying",
+        /// The source lane has paused writes, so that the target lane can take over.
+        Sealed = 2 => "sealed",
     }
 }
 
-/// A change to a move. An action that does not fit the move's phase or attempt has no effect.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum MoveAction {
-    /// Lets the target lane accept records.
-    #[default]
-    Start,
-    /// Pauses writes, and begins the next attempt to switch lanes.
-    Seal,
-    /// Ends an attempt, and resumes writes in the source lane.
-    Unseal,
-    /// Ends the move, and leaves the partitions in the source lane.
-    Cancel,
-}
-
-impl MoveAction {
-    /// All actions, in the order of their numbers on the wire.
-    pub const ALL: [Self; 4] = [Self::Start, Self::Seal, Self::Unseal, Self::Cancel];
+wire_enum! {
+    /// A change to a move. An action that does not fit the move's phase or attempt has no effect.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+    pub enum MoveAction {
+        /// Lets the target lane accept records.
+        #[default]
+        Start = 0,
+        /// Pauses writes, and begins the next attempt to switch lanes.
+        Seal = 1,
+        /// Ends an attempt, and resumes writes in the source lane.
+        Unseal = 2,
+        /// Ends the move, and leaves the partitions in the source lane.
+        Cancel = 3,
+    }
 }
 
 tables! {

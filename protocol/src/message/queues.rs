@@ -16,6 +16,7 @@ use crate::batch::{Header, Record};
 use crate::generated::queues as wire;
 use crate::ids::{Offset, PartitionId};
 use crate::malformed::MalformedError;
+use crate::wire_enum::wire_enum;
 
 /// Maximum number of records that one request leases, acknowledges or lists.
 pub const QUEUE_RECORDS_MAX: u32 = 1_000;
@@ -86,29 +87,27 @@ pub fn is_redrive_queue(name: &str, settings: &QueueSettings) -> bool {
         && settings.dead_letter_topic.is_empty()
 }
 
-/// A worker's acknowledgment of a leased record. The values 1 to 4 match Kafka's.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum AckAction {
-    /// The record has been processed.
-    #[default]
-    Accept = 1,
-    /// The record should be redelivered after a backoff.
-    Release,
-    /// The record cannot be processed, and becomes a dead letter.
-    Reject,
-    /// The worker needs more time.
-    Renew,
-    /// The application has not seen the record, so this delivery does not count.
-    Return,
-    /// The lease no longer belongs to its worker, and ends only with an acknowledgment or at its deadline.
-    Detach,
+wire_enum! {
+    /// A worker's acknowledgment of a leased record. The values 1 to 4 match Kafka's.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+    pub enum AckAction {
+        /// The record has been processed.
+        #[default]
+        Accept = 1,
+        /// The record should be redelivered after a backoff.
+        Release = 2,
+        /// The record cannot be processed, and becomes a dead letter.
+        Reject = 3,
+        /// The worker needs more time.
+        Renew = 4,
+        /// The application has not seen the record, so this delivery does not count.
+        Return = 5,
+        /// The lease no longer belongs to its worker, and ends only with an acknowledgment or at its deadline.
+        Detach = 6,
+    }
 }
 
 impl AckAction {
-    /// All actions, in the order of their numbers.
-    pub const ALL: [Self; 6] =
-        [Self::Accept, Self::Release, Self::Reject, Self::Renew, Self::Return, Self::Detach];
-
     /// Whether the action ends the lease.
     #[must_use]
     pub const fn is_final(self) -> bool {
@@ -116,27 +115,23 @@ impl AckAction {
     }
 }
 
-/// Why a lease had already ended when an acknowledgment for it arrived.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum LeaseEnd {
-    /// The lease does not belong to this queue, or ended too long ago.
-    #[default]
-    Unknown,
-    /// An earlier acknowledgment ended the lease. If the refused acknowledgment is a retry, its first attempt
-    /// succeeded.
-    Answered,
-    /// The deadline has passed without a renewal.
-    Expired,
-    /// The worker's connection was closed for more than [`WORKER_GRACE_MS`].
-    WorkerGone,
-    /// An operator has released or canceled the record, or retention has deleted it.
-    Withdrawn,
-}
-
-impl LeaseEnd {
-    /// All causes, by their number on the wire.
-    pub const ALL: [Self; 5] =
-        [Self::Unknown, Self::Answered, Self::Expired, Self::WorkerGone, Self::Withdrawn];
+wire_enum! {
+    /// Why a lease had already ended when an acknowledgment for it arrived.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+    pub enum LeaseEnd {
+        /// The lease does not belong to this queue, or ended too long ago.
+        #[default]
+        Unknown = 0,
+        /// An earlier acknowledgment ended the lease. If the refused acknowledgment is a retry, its first attempt
+        /// succeeded.
+        Answered = 1,
+        /// The deadline has passed without a renewal.
+        Expired = 2,
+        /// The worker's connection was closed for more than [`WORKER_GRACE_MS`].
+        WorkerGone = 3,
+        /// An operator has released or canceled the record, or retention has deleted it.
+        Withdrawn = 4,
+    }
 }
 
 impl fmt::Display for LeaseEnd {
@@ -151,38 +146,32 @@ impl fmt::Display for LeaseEnd {
     }
 }
 
-/// An operator's change to unfinished records.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum EditAction {
-    /// Leased and retrying records become due immediately. A delivery that is interrupted this way is not counted.
-    #[default]
-    Release,
-    /// The records are marked as finished, without being redelivered or dead-lettered.
-    Cancel,
+wire_enum! {
+    /// An operator's change to unfinished records.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+    pub enum EditAction {
+        /// Leased and retrying records become due immediately. A delivery that is interrupted this way is not counted.
+        #[default]
+        Release = 0,
+        /// The records are marked as finished, without being redelivered or dead-lettered.
+        Cancel = 1,
+    }
 }
 
-impl EditAction {
-    /// All actions, by their number on the wire.
-    pub const ALL: [Self; 2] = [Self::Release, Self::Cancel];
-}
-
-/// State of a record that a queue has not finished.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum PendingState {
-    /// The record has never been delivered. It may be delayed, or waiting for an earlier record with the same key.
-    #[default]
-    Waiting,
-    /// A worker holds the record.
-    Leased,
-    /// The record is waiting for redelivery.
-    Retrying,
-    /// The record is waiting to be copied to the dead-letter topic.
-    Rejecting,
-}
-
-impl PendingState {
-    /// All states, by their number on the wire.
-    pub const ALL: [Self; 4] = [Self::Waiting, Self::Leased, Self::Retrying, Self::Rejecting];
+wire_enum! {
+    /// State of a record that a queue has not finished.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+    pub enum PendingState {
+        /// The record has never been delivered. It may be delayed, or waiting for an earlier record with the same key.
+        #[default]
+        Waiting = 0,
+        /// A worker holds the record.
+        Leased = 1,
+        /// The record is waiting for redelivery.
+        Retrying = 2,
+        /// The record is waiting to be copied to the dead-letter topic.
+        Rejecting = 3,
+    }
 }
 
 /// Whether this is a valid queue name: 1 to 249 letters, digits or characters from `._-:@+=`.

@@ -7,6 +7,7 @@ use super::{TABLES_MAX, check, check_topic_name, message, read_root_within, seal
 use crate::generated::slow as wire;
 use crate::ids::ShardId;
 use crate::malformed::MalformedError;
+use crate::wire_enum::wire_enum;
 
 /// Maximum number of requests in one reply.
 pub const SLOW_REQUESTS_MAX: usize = 64;
@@ -35,24 +36,21 @@ impl Disturbance {
     pub const COUNT: usize = Self::Cleaning as usize + 1;
 }
 
-/// How a slow request ended.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum SlowOutcome {
-    /// The batch reached its durability level.
-    #[default]
-    Acknowledged,
-    /// The batch was appended, but its deadline passed, its leader stepped down, or its disk failed.
-    Failed,
-    /// The batch was refused for lack of memory. The reported time covers a series of consecutive refusals. It starts
-    /// at the first refusal, and ends at the retry that follows the last refusal.
-    Refused,
-    /// The shard stalled under load. The reported time is the longest that a request may have waited in its socket.
-    Unread,
-}
-
-impl SlowOutcome {
-    /// All outcomes, in the order of their numbers.
-    pub const ALL: [Self; 4] = [Self::Acknowledged, Self::Failed, Self::Refused, Self::Unread];
+wire_enum! {
+    /// How a slow request ended.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+    pub enum SlowOutcome {
+        /// The batch reached its durability level.
+        #[default]
+        Acknowledged = 0,
+        /// The batch was appended, but its deadline passed, its leader stepped down, or its disk failed.
+        Failed = 1,
+        /// The batch was refused for lack of memory. The reported time covers a series of consecutive refusals. It
+        /// starts at the first refusal, and ends at the retry that follows the last refusal.
+        Refused = 2,
+        /// The shard stalled under load. The reported time is the longest that a request may have waited in its socket.
+        Unread = 3,
+    }
 }
 
 tables! {

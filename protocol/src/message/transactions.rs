@@ -16,6 +16,7 @@ use crate::checksum::crc32c;
 use crate::generated::transactions as wire;
 use crate::ids::{Epoch, NameTag, Offset, PartitionId, ProducerId};
 use crate::malformed::MalformedError;
+use crate::wire_enum::wire_enum;
 
 /// The internal topic with the state of all transactional ids. Brokers create it when a client first describes it.
 pub const TRANSACTIONS_TOPIC: &str = "__transactions";
@@ -55,40 +56,23 @@ fn is_producer(producer: ProducerId, epoch: u16) -> bool {
     producer <= ProducerId::MAX && epoch <= PRODUCER_EPOCH_MAX
 }
 
-/// The state of an id's latest transaction.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum TransactionState {
-    /// The id's current producer has not started a transaction yet.
-    #[default]
-    Empty,
-    /// The producer is writing.
-    Open,
-    /// The commit is decided, but not all lanes have confirmed it.
-    Committing,
-    /// The abort is decided, but not all lanes have confirmed it.
-    Aborting,
-    /// All lanes have committed.
-    Committed,
-    /// All lanes have aborted.
-    Aborted,
-}
-
-impl TransactionState {
-    /// All states, ordered by number.
-    pub const ALL: [Self; 6] =
-        [Self::Empty, Self::Open, Self::Committing, Self::Aborting, Self::Committed, Self::Aborted];
-
-    /// Name of the state in reports.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Empty => "empty",
-            Self::Open => "open",
-            Self::Committing => "committing",
-            Self::Aborting => "aborting",
-            Self::Committed => "committed",
-            Self::Aborted => "aborted",
-        }
+wire_enum! {
+    /// The state of an id's latest transaction.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+    pub enum TransactionState {
+        /// The id's current producer has not started a transaction yet.
+        #[default]
+        Empty = 0 => "empty",
+        /// The producer is writing.
+        Open = 1 => "open",
+        /// The commit is decided, but not all lanes have confirmed it.
+        Committing = 2 => "committing",
+        /// The abort is decided, but not all lanes have confirmed it.
+        Aborting = 3 => "aborting",
+        /// All lanes have committed.
+        Committed = 4 => "committed",
+        /// All lanes have aborted.
+        Aborted = 5 => "aborted",
     }
 }
 

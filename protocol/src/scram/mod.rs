@@ -26,6 +26,7 @@ use sha2::{Digest, Sha256, Sha512};
 use subtle::ConstantTimeEq;
 
 use crate::secret::{ExposeSecret, SecretSlice};
+use crate::wire_enum::wire_enum;
 
 /// Minimum PBKDF2 iteration count, which is also the count for new passwords. Corelog's passwords are random, so more
 /// iterations would add nothing.
@@ -43,47 +44,22 @@ pub const SALT_BYTES_MAX: usize = 128;
 /// Maximum length of a message. This bounds the memory of an exchange.
 const MESSAGE_BYTES_MAX: usize = 2_048;
 
-/// The hash function of an exchange.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Mechanism {
-    /// SCRAM-SHA-256.
-    Sha256,
-    /// SCRAM-SHA-512.
-    Sha512,
+wire_enum! {
+    /// The hash function of an exchange.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+    pub enum Mechanism {
+        /// SCRAM-SHA-256.
+        Sha256 = 1 => "SCRAM-SHA-256",
+        /// SCRAM-SHA-512.
+        Sha512 = 2 => "SCRAM-SHA-512",
+    }
 }
 
 impl Mechanism {
-    /// Both mechanisms.
-    pub const ALL: [Self; 2] = [Self::Sha256, Self::Sha512];
-
-    /// The name on the wire.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Sha256 => "SCRAM-SHA-256",
-            Self::Sha512 => "SCRAM-SHA-512",
-        }
-    }
-
     /// Returns the mechanism with this name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|mechanism| mechanism.name() == name)
-    }
-
-    /// The mechanism's number in user management requests, in both protocols.
-    #[must_use]
-    pub const fn to_wire(self) -> u8 {
-        match self {
-            Self::Sha256 => 1,
-            Self::Sha512 => 2,
-        }
-    }
-
-    /// Returns the mechanism with this number.
-    #[must_use]
-    pub fn from_wire(number: u8) -> Option<Self> {
-        Self::ALL.into_iter().find(|mechanism| mechanism.to_wire() == number)
     }
 
     /// Length of each key and proof, and of the salted password.
