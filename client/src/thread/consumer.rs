@@ -66,13 +66,14 @@ pub struct Consumer {
 ///
 /// The exception is [`Error::Unreachable`], which is repeated once per delivery timeout: reading resumes automatically
 /// when a broker responds again. [`Error::Closed`] applies to all partitions, and its topic name is empty.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub struct ConsumeError {
     /// Name of the topic.
     pub topic: Arc<str>,
     /// Partition number within the topic, starting at 0.
     pub partition: u32,
     /// The cause of the failure.
+    #[source]
     pub error: Error,
 }
 
@@ -88,12 +89,6 @@ impl fmt::Display for ConsumeError {
             true => self.error.fmt(f),
             false => write!(f, "{} partition {}: {}", self.topic, self.partition, self.error),
         }
-    }
-}
-
-impl std::error::Error for ConsumeError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(&self.error)
     }
 }
 

@@ -54,7 +54,7 @@ pub enum Rebalance {
 
 /// A member error. The member stays usable, and keeps trying to reach its group. Only a refusal with `FencedInstance`
 /// is fatal, and every later call returns that error too.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub struct GroupError {
     /// Name of the group.
@@ -64,6 +64,7 @@ pub struct GroupError {
     /// [`ConsumerConfig::out_of_range`](crate::ConsumerConfig::out_of_range) specifies.
     pub partition: Option<TopicPartition>,
     /// The cause.
+    #[source]
     pub error: Error,
 }
 
@@ -98,11 +99,5 @@ impl fmt::Display for GroupError {
             write!(f, ", {topic} partition {partition}")?;
         }
         write!(f, ": {}", self.error)
-    }
-}
-
-impl std::error::Error for GroupError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(&self.error)
     }
 }

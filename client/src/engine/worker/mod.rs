@@ -80,7 +80,7 @@ pub struct Receipt {
 pub type Leased = (Receipt, QueueRecord);
 
 /// A worker error. The worker stays usable, and keeps retrying.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub struct QueueError {
     /// Name of the topic.
@@ -90,6 +90,7 @@ pub struct QueueError {
     /// The partition whose request has failed.
     pub partition: Option<u32>,
     /// The cause.
+    #[source]
     pub error: Error,
 }
 
@@ -268,11 +269,5 @@ impl fmt::Display for QueueError {
             write!(f, ", partition {partition}")?;
         }
         write!(f, ": {}", self.error)
-    }
-}
-
-impl std::error::Error for QueueError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(&self.error)
     }
 }
