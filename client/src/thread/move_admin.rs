@@ -7,7 +7,7 @@ use crate::engine::moves::Mover;
 use crate::moves::{
     MoveEstimate, MoveOutcome, MovePlan, MovePlanReply, MoveProgress, PartitionMove,
 };
-use crate::{Error, ErrorCode, LaneId};
+use crate::{Error, LaneId};
 
 impl AsyncAdmin {
     /// Chooses target lanes for some partitions, and records the resulting moves unless `check_only` is set. Nothing is
@@ -36,11 +36,8 @@ impl AsyncAdmin {
     /// # Errors
     /// Fails if the broker refuses the request, or no broker can be reached.
     pub async fn other_lanes(&self, topic: &str) -> Result<Vec<LaneId>, Error> {
-        match self.call(MoveList { id: 0, topic: topic.into() }).await {
-            // An older broker cannot move partitions.
-            Err(error) if error.code() == Some(ErrorCode::Unsupported) => Ok(Vec::new()),
-            listed => Ok(listed?.other_lanes.into_iter().map(LaneId).collect()),
-        }
+        let listed = self.call(MoveList { id: 0, topic: topic.into() }).await?;
+        Ok(listed.other_lanes.into_iter().map(LaneId).collect())
     }
 
     /// Estimates what a move still has to copy. The move may come from a dry run.
