@@ -85,15 +85,18 @@ def write_with_kafka_python() -> None:
 
 def read_with_kafka_python() -> None:
     from kafka import KafkaConsumer
-    from kafka.errors import KafkaConnectionError
+    from kafka.errors import KafkaConnectionError, UnknownBrokerIdError
 
     consumer = KafkaConsumer(name, bootstrap_servers=brokers.split(","), group_id=name)
+    # A consumer that joins before it knows the topic joins again, and hangs if a poll times out meanwhile.
+    consumer.partitions_for_topic(name)
     while True:
         try:
             for record in itertools.chain.from_iterable(consumer.poll(200).values()):
                 report("reader", "read", record.value.decode())
-        except KafkaConnectionError:
-            # A poll raises this if a broker without a quorum closes the connection on a Metadata request.
+        except (KafkaConnectionError, UnknownBrokerIdError):
+            # A poll raises the first if a broker without a quorum closes the connection on a Metadata request,
+            # and the second if a broker drops out of the metadata just before a request to it.
             traceback.print_exc()
 
 
