@@ -159,7 +159,7 @@ impl Log {
             lifecycle: Lifecycle::default(),
             ticks: Ticks::default(),
             last_segment: LastSegment::NotWanted,
-            tail: Tail::new(),
+            tail: Tail::default(),
             writer: Writer::new(),
             segments: Segments::new(),
             refused: RefusedAppends::default(),

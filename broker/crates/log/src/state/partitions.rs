@@ -76,7 +76,7 @@ pub struct Expiry {
     pub oldest_time: Option<i64>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Partition {
     pub id: PartitionId,
     /// The partition's retention limits, or `None` until the shard has opened the partition. No data expires while this
@@ -117,29 +117,7 @@ pub struct Partition {
 
 impl Partition {
     fn new(id: PartitionId) -> Self {
-        Self {
-            id,
-            retention: None,
-            deleted: false,
-            has_moved_away: false,
-            holds_state: id == id.queue_state(),
-            has_queues: false,
-            first_offset: Offset(0),
-            log_start: Offset(0),
-            log_start_announced: Offset(0),
-            kept_from: None,
-            tiering: Tiering::Backup,
-            local_start: Offset(0),
-            local_start_announced: Offset(0),
-            corrupt: Box::default(),
-            next_offset: Offset(0),
-            high_watermark: Offset(0),
-            seen_lsn: Lsn(0),
-            bytes: 0,
-            cached: VecDeque::new(),
-            active: ActivePart::default(),
-            expiry: Expiry::default(),
-        }
+        Self { id, holds_state: id == id.queue_state(), ..Self::default() }
     }
 
     /// Raises all bounds to the partition's first offset.

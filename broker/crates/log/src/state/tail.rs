@@ -11,6 +11,7 @@ use super::transactions::Transactions;
 use crate::format::checkpoint::CheckpointImage;
 use crate::format::housekeeping::HousekeepingImage;
 
+#[derive(Default)]
 pub struct Tail {
     /// LSN of the next entry.
     pub next_lsn: Lsn,
@@ -35,21 +36,6 @@ pub struct Tail {
 }
 
 impl Tail {
-    pub fn new() -> Self {
-        Self {
-            next_lsn: Lsn(0),
-            durable_end: Lsn(0),
-            stored_end: Lsn(0),
-            epoch: Epoch(0),
-            epochs: Epochs::default(),
-            append_time: 0,
-            recovered_append_time: 0,
-            clock: LaneClock::default(),
-            housekeeping: HousekeepingImage::default(),
-            transactions: Transactions::default(),
-        }
-    }
-
     /// Advances the append time for an entry that the leader appends now.
     pub fn advance_time(&mut self, now: Now) {
         let time = self.read_clock(now);

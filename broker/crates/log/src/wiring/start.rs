@@ -118,7 +118,7 @@ impl Log {
             recovered_append_time: recovered.append_time,
             housekeeping: recovered.housekeeping,
             transactions: recovered.transactions,
-            ..Tail::new()
+            ..Tail::default()
         };
 
         self.segments.on_recovered(
