@@ -3,6 +3,7 @@
 /// Defines an enum that is encoded as one byte. Each row has the form `Variant = number,`.
 ///
 /// If the rows have the form `Variant = number => "name",`, the enum also gets `name` and `Display`.
+#[macro_export]
 macro_rules! wire_enum {
     ($(#[$attribute:meta])* pub enum $enum:ident {
         $( $(#[$doc:meta])* $variant:ident = $number:literal, )*

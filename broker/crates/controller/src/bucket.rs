@@ -9,9 +9,7 @@
 //! ```
 //! The record has no credentials. `control-plane/src/bucket/` does the work that the record calls for.
 
-use corelog_base::codec::{
-    DecodeError, Reader, Variants, Writer, fields, read_optional, variants, write_optional,
-};
+use corelog_base::codec::{fields, read_optional, read_some, variants, write_optional, write_some};
 use corelog_base::io::time::Wall;
 use corelog_protocol::ids::{ClusterId, LaneId};
 
@@ -650,43 +648,9 @@ variants!(BucketChange {
     14 => PointStored { generation, point },
     15 => Inspected { generation, result },
 });
-
-impl Variants for BucketRole {
-    fn tag(&self) -> u8 {
-        match self {
-            Self::Attaching { settings: None, .. } => 0,
-            Self::Owner => 1,
-            Self::ReadOnly { .. } => 2,
-            Self::Attaching { settings: Some(_), .. } => 3,
-        }
-    }
-
-    fn write_fields(&self, writer: &mut Writer) {
-        match self {
-            Self::Attaching { url, attempt, consent, settings } => {
-                writer.put(url);
-                writer.put(attempt);
-                writer.put(consent);
-                if let Some(settings) = settings {
-                    writer.put(settings);
-                }
-            }
-            Self::Owner => {}
-            Self::ReadOnly { reason } => writer.put(reason),
-        }
-    }
-
-    fn read_fields(tag: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        match tag {
-            0 | 3 => Ok(Self::Attaching {
-                url: reader.get()?,
-                attempt: reader.get()?,
-                consent: reader.get()?,
-                settings: if tag == 3 { Some(reader.get()?) } else { None },
-            }),
-            1 => Ok(Self::Owner),
-            2 => Ok(Self::ReadOnly { reason: reader.get()? }),
-            _ => Err(DecodeError),
-        }
-    }
-}
+variants!(BucketRole {
+    0 => Attaching { url, attempt, consent } without { settings },
+    3 => Attaching { url, attempt, consent, settings(read_some, write_some) },
+    1 => Owner,
+    2 => ReadOnly { reason },
+});

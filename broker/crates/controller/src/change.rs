@@ -43,7 +43,10 @@
 //! Names, configs, changes and brokers are encoded as in commands, see `command.rs`.
 
 use corelog_base::account::Account;
-use corelog_base::codec::{self, DecodeError, Field, Reader, Variants, Writer, variants};
+use corelog_base::codec::{
+    self, DecodeError, Field, Reader, Variants, Writer, read_some, variants, write_optional,
+    write_some,
+};
 use corelog_base::io::time::Wall;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Principal;
@@ -327,193 +330,61 @@ impl ChangeRequest {
     }
 }
 
-/// This impl is written by hand, because a change that wraps an operation uses the operation's tag.
-impl Variants for Change {
-    fn tag(&self) -> u8 {
-        match self {
-            Self::TopicCreate { beside: Some(_), .. } => 21,
-            Self::TopicCreate { creator: None, .. } => 1,
-            Self::TopicCreate { .. } => 15,
-            Self::TopicDelete { grace_ms: 0, .. } => 2,
-            Self::TopicDelete { .. } => 85,
-            Self::TopicAlter { .. } => 3,
-            Self::BrokerRegister { .. } => 4,
-            Self::BrokerAdmit { .. } => 55,
-            Self::TopicExtend { creator: None, .. } => 11,
-            Self::TopicExtend { .. } => 18,
-            Self::TopicSetOrdered { .. } => 12,
-            Self::TopicSetQueues { marks, .. } if marks.is_empty() => 19,
-            Self::TopicSetQueues { .. } => 45,
-            Self::GroupAlter { .. } => 20,
-            Self::TopicDeleteById { grace_ms: 0, .. } => 13,
-            Self::TopicDeleteById { .. } => 86,
-            Self::TopicUndelete { .. } => 87,
-            Self::TopicsPurge { .. } => 88,
-            Self::TopicsRead { .. } => 89,
-            Self::MovesPlan { .. } => 90,
-            Self::MoveStep { .. } => 91,
-            Self::Access { .. } => 14,
-            Self::Bucket { .. } => 65,
-            Self::Charged { .. } => 40,
-            Self::InLanes { .. } => 41,
-            Self::Operate { operation, .. } => operation.tag(),
-        }
-    }
+variants!(Change {
+    1 => TopicCreate { name(read_name), partitions, configs } without { creator, beside },
+    15 => TopicCreate { name(read_name), partitions, configs, creator(read_some_creator, write_some) } without { beside },
+    21 => TopicCreate {
+        name(read_name), partitions, configs, beside(read_some, write_some), creator(read_optional_creator, write_optional)
+    },
+    2 => TopicDelete { name(read_name) } without { grace_ms },
+    85 => TopicDelete { name(read_name), grace_ms(read_grace) },
+    3 => TopicAlter { name(read_name), changes, edits },
+    4 => BrokerRegister { record },
+    11 => TopicExtend { name(read_name), lane } without { creator },
+    18 => TopicExtend { name(read_name), lane, creator(read_some_creator, write_some) },
+    12 => TopicSetOrdered { topic, is_ordered },
+    13 => TopicDeleteById { topic } without { grace_ms },
+    86 => TopicDeleteById { topic, grace_ms(read_grace) },
+    14 => Access { now, edits },
+    19 => TopicSetQueues { topic, digest } without { marks },
+    45 => TopicSetQueues { topic, digest, marks(read_marks) },
+    20 => GroupAlter { group(read_group), edits },
+    40 => Charged { account, change(read_charged, write_nested) },
+    41 => InLanes { lanes, change(read_in_lanes, write_nested) },
+    55 => BrokerAdmit { id, incarnation, accepts_loss },
+    65 => Bucket { change },
+    87 => TopicUndelete { topic, name(read_name) },
+    88 => TopicsPurge { topics },
+    89 => TopicsRead { ends, now },
+    90 => MovesPlan { selection },
+    91 => MoveStep { id, step },
+    _ => Operate { check_only, ..operation },
+});
 
-    fn write_fields(&self, writer: &mut Writer) {
-        match self {
-            Self::TopicCreate { name, partitions, configs, creator, beside } => {
-                writer.put(name);
-                writer.put(partitions);
-                writer.put(configs);
-                if let Some(other) = beside {
-                    writer.put(&(*other, creator.is_some()));
-                }
-                writer.items(creator.as_slice());
-            }
-            Self::Charged { account, change } => {
-                writer.put(account);
-                writer.u8(change.tag());
-                change.write_fields(writer);
-            }
-            Self::InLanes { lanes, change } => {
-                writer.put(lanes);
-                writer.u8(change.tag());
-                change.write_fields(writer);
-            }
-            Self::Bucket { change } => writer.put(change),
-            Self::TopicDelete { name, grace_ms: 0 } => writer.put(name),
-            Self::TopicDelete { name, grace_ms } => {
-                writer.put(name);
-                writer.put(grace_ms);
-            }
-            Self::TopicDeleteById { topic, grace_ms: 0 } => writer.put(topic),
-            Self::TopicDeleteById { topic, grace_ms } => writer.put(&(*topic, *grace_ms)),
-            Self::TopicUndelete { topic, name } => {
-                writer.put(topic);
-                writer.put(name);
-            }
-            Self::TopicsPurge { topics } => writer.put(topics),
-            Self::TopicsRead { ends, now } => {
-                writer.put(ends);
-                writer.put(now);
-            }
-            Self::MovesPlan { selection } => writer.put(selection),
-            Self::MoveStep { id, step } => writer.put(&(*id, *step)),
-            Self::TopicAlter { name, changes, edits } => {
-                writer.put(name);
-                writer.put(changes);
-                writer.put(edits);
-            }
-            Self::BrokerRegister { record } => writer.put(record),
-            Self::BrokerAdmit { id, incarnation, accepts_loss } => {
-                writer.put(id);
-                writer.put(incarnation);
-                writer.put(accepts_loss);
-            }
-            Self::TopicExtend { name, lane, creator } => {
-                writer.put(name);
-                writer.put(lane);
-                writer.items(creator.as_slice());
-            }
-            Self::TopicSetOrdered { topic, is_ordered } => {
-                writer.put(topic);
-                writer.put(is_ordered);
-            }
-            Self::TopicSetQueues { topic, digest, marks } => {
-                writer.put(&(*topic, *digest));
-                if !marks.is_empty() {
-                    writer.put(marks);
-                }
-            }
-            Self::GroupAlter { group, edits } => {
-                writer.put(group);
-                writer.put(edits);
-            }
-            Self::Access { now, edits } => {
-                writer.put(now);
-                writer.put(edits);
-            }
-            Self::Operate { operation, check_only } => {
-                writer.put(check_only);
-                operation.write_fields(writer);
-            }
-        }
-    }
+fn read_some_creator(reader: &mut Reader<'_>) -> Result<Option<Principal>, DecodeError> {
+    read_creator(reader).map(Some)
+}
 
-    fn read_fields(tag: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(match tag {
-            1 | 15 => Self::TopicCreate {
-                name: read_name(reader)?,
-                partitions: reader.get()?,
-                configs: reader.get()?,
-                creator: (tag == 15).then(|| read_creator(reader)).transpose()?,
-                beside: None,
-            },
-            21 => Self::TopicCreate {
-                name: read_name(reader)?,
-                partitions: reader.get()?,
-                configs: reader.get()?,
-                beside: Some(reader.get()?),
-                creator: reader.get::<bool>()?.then(|| read_creator(reader)).transpose()?,
-            },
-            2 => Self::TopicDelete { name: read_name(reader)?, grace_ms: 0 },
-            85 => Self::TopicDelete {
-                name: read_name(reader)?,
-                grace_ms: reader.get_if(|ms| *ms > 0)?,
-            },
-            3 => Self::TopicAlter {
-                name: read_name(reader)?,
-                changes: reader.get()?,
-                edits: reader.get()?,
-            },
-            4 => Self::BrokerRegister { record: reader.get()? },
-            55 => Self::BrokerAdmit {
-                id: reader.get()?,
-                incarnation: reader.get()?,
-                accepts_loss: reader.get()?,
-            },
-            11 | 18 => Self::TopicExtend {
-                name: read_name(reader)?,
-                lane: reader.get()?,
-                creator: (tag == 18).then(|| read_creator(reader)).transpose()?,
-            },
-            12 => Self::TopicSetOrdered { topic: reader.get()?, is_ordered: reader.get()? },
-            19 | 45 => Self::TopicSetQueues {
-                topic: reader.get()?,
-                digest: reader.get()?,
-                marks: if tag == 45 { read_marks(reader)? } else { Vec::new() },
-            },
-            20 => Self::GroupAlter { group: read_group(reader)?, edits: reader.get()? },
-            13 => Self::TopicDeleteById { topic: reader.get()?, grace_ms: 0 },
-            86 => Self::TopicDeleteById {
-                topic: reader.get()?,
-                grace_ms: reader.get_if(|ms| *ms > 0)?,
-            },
-            87 => Self::TopicUndelete { topic: reader.get()?, name: read_name(reader)? },
-            88 => Self::TopicsPurge { topics: reader.get()? },
-            89 => Self::TopicsRead { ends: reader.get()?, now: reader.get()? },
-            90 => Self::MovesPlan { selection: reader.get()? },
-            91 => Self::MoveStep { id: reader.get()?, step: reader.get()? },
-            14 => Self::Access { now: reader.get()?, edits: reader.get()? },
-            65 => Self::Bucket { change: reader.get()? },
-            40 => {
-                let account = reader.get()?;
-                let tag =
-                    reader.get_if(|tag: &u8| matches!(tag, 1 | 3 | 11 | 15 | 18 | 20 | 21 | 41))?;
-                Self::Charged { account, change: Box::new(Self::read_fields(tag, reader)?) }
-            }
-            41 => {
-                let lanes = reader.get()?;
-                let tag = reader.get_if(|tag: &u8| matches!(tag, 1 | 3 | 15))?;
-                Self::InLanes { lanes, change: Box::new(Self::read_fields(tag, reader)?) }
-            }
-            _ => Self::Operate {
-                check_only: reader.get()?,
-                operation: Operation::read_fields(tag, reader)?,
-            },
-        })
-    }
+fn read_optional_creator(reader: &mut Reader<'_>) -> Result<Option<Principal>, DecodeError> {
+    reader.get::<bool>()?.then(|| read_creator(reader)).transpose()
+}
+
+fn read_grace(reader: &mut Reader<'_>) -> Result<u64, DecodeError> {
+    reader.get_if(|grace_ms: &u64| *grace_ms > 0)
+}
+
+fn read_charged(reader: &mut Reader<'_>) -> Result<Box<Change>, DecodeError> {
+    let tag = reader.get_if(|tag: &u8| matches!(tag, 1 | 3 | 11 | 15 | 18 | 20 | 21 | 41))?;
+    Change::read_fields(tag, reader).map(Box::new)
+}
+
+fn read_in_lanes(reader: &mut Reader<'_>) -> Result<Box<Change>, DecodeError> {
+    let tag = reader.get_if(|tag: &u8| matches!(tag, 1 | 3 | 15))?;
+    Change::read_fields(tag, reader).map(Box::new)
+}
+
+fn write_nested(writer: &mut Writer, change: &Change) {
+    writer.put(change);
 }
 
 impl ChangeReply {

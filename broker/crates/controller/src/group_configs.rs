@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use corelog_base::codec::{DecodeError, Field, Reader, Writer};
 use corelog_protocol::message::{LEASE_MS_MAX, LEASE_MS_MIN, QueueSettings};
+use corelog_protocol::wire_enum;
 
 use crate::config::ConfigType;
 use crate::topic::{is_internal_name, is_valid_name};
@@ -15,16 +16,18 @@ use crate::topic::{is_internal_name, is_valid_name};
 /// Longer values are rejected before they are parsed. A topic name can be up to 249 bytes long.
 const VALUE_BYTES_MAX: usize = 249;
 
-/// A group config. The discriminants are stored in the metadata.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum GroupConfigKey {
-    OffsetReset,
-    LockDuration,
-    DeliveryLimit,
-    RecordLocks,
-    DeadLetterTopic,
-    /// This config has no effect, because a queue always reads committed records.
-    IsolationLevel,
+wire_enum! {
+    /// A group config. The discriminants are stored in the metadata.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum GroupConfigKey {
+        OffsetReset = 0 => "share.auto.offset.reset",
+        LockDuration = 1 => "share.record.lock.duration.ms",
+        DeliveryLimit = 2 => "share.delivery.count.limit",
+        RecordLocks = 3 => "share.partition.max.record.locks",
+        DeadLetterTopic = 4 => "errors.deadletterqueue.topic.name",
+        /// This config has no effect, because a queue always reads committed records.
+        IsolationLevel = 5 => "share.isolation.level",
+    }
 }
 
 /// Where a share group's new queues begin.
@@ -52,29 +55,8 @@ pub struct GroupConfigEdit {
 }
 
 impl GroupConfigKey {
-    /// All keys, in numeric order.
-    pub const ALL: [Self; 6] = [
-        Self::OffsetReset,
-        Self::LockDuration,
-        Self::DeliveryLimit,
-        Self::RecordLocks,
-        Self::DeadLetterTopic,
-        Self::IsolationLevel,
-    ];
-
     pub fn with_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|key| key.name() == name)
-    }
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::OffsetReset => "share.auto.offset.reset",
-            Self::LockDuration => "share.record.lock.duration.ms",
-            Self::DeliveryLimit => "share.delivery.count.limit",
-            Self::RecordLocks => "share.partition.max.record.locks",
-            Self::DeadLetterTopic => "errors.deadletterqueue.topic.name",
-            Self::IsolationLevel => "share.isolation.level",
-        }
     }
 
     pub fn value_type(self) -> ConfigType {
@@ -259,7 +241,7 @@ impl Field for GroupConfigEdit {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let key = *GroupConfigKey::ALL.get(usize::from(reader.u8()?)).ok_or(DecodeError)?;
+        let key = GroupConfigKey::from_wire(reader.u8()?).ok_or(DecodeError)?;
         let value = if reader.get()? { Some(reader.text()?) } else { None };
         Self::new(key, value).or(Err(DecodeError))
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use corelog_base::codec::{DecodeError, Reader, Writer, fields, read_optional, write_optional};
+use corelog_base::codec::{fields, read_optional, write_optional};
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::limits;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position, ShardId};
@@ -262,36 +262,6 @@ impl LaneRecord {
         });
         are_sets && leads_one_of_them && has_epoch_or_leader && is_move && is_change && is_disk_move
     }
-
-    /// Writes the record to a snapshot. The lane's id is not encoded, because it follows from the record's position.
-    /// The lane's class is stored in a separate part of the snapshot.
-    pub(super) fn write(&self, writer: &mut Writer) {
-        writer.put(&self.epoch);
-        writer.put(&self.leader);
-        writer.put(&self.replicas);
-        writer.put(&self.previous_replicas);
-        writer.put(&self.transfer);
-        writer.put(&self.target_replicas);
-        write_optional(writer, &self.disk_move);
-        write_optional(writer, &self.erasure);
-    }
-
-    pub(super) fn read(id: LaneId, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let record = Self {
-            has_loss: false,
-            id,
-            epoch: reader.get()?,
-            leader: reader.get()?,
-            replicas: reader.get()?,
-            previous_replicas: reader.get()?,
-            transfer: reader.get()?,
-            target_replicas: reader.get()?,
-            disk_move: read_optional(reader)?,
-            erasure: read_optional(reader)?,
-            class: LaneClass::default(),
-        };
-        if record.is_consistent() { Ok(record) } else { Err(DecodeError) }
-    }
 }
 
 /// 1 to `REPLICAS_MAX` replicas, each on a different broker with a valid id.
@@ -304,6 +274,11 @@ pub(super) fn is_valid_replica_set(replicas: &[LaneReplica]) -> bool {
         && replicas.iter().enumerate().all(|(at, replica)| is_first(at, replica))
 }
 
+// In a snapshot, a lane's id follows from the record's position. `has_loss` and `class` are stored in separate parts.
+fields!(LaneRecord {
+    epoch, leader, replicas, previous_replicas, transfer, target_replicas,
+    disk_move(read_optional, write_optional), erasure(read_optional, write_optional)
+} without { id, has_loss, class } if LaneRecord::is_consistent);
 fields!(LaneReplica { broker, directory });
 fields!(DiskMove { broker, to, number });
 fields!(LaneLeader { broker, position });

@@ -6,9 +6,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use corelog_base::account::{Account, Holding, Ledger, Tenant, Use};
-use corelog_base::codec::{DecodeError, Reader, Writer, fields, values, variants};
+use corelog_base::codec::{fields, numbered, variants};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::ShardId;
+use corelog_protocol::wire_enum;
 
 /// A shortage begins when usage reaches this percentage, and ends at `END_PERCENT`. The hysteresis keeps the report
 /// from flapping.
@@ -21,23 +22,13 @@ const PERIOD: Nanos = Nanos::from_secs(10);
 /// an idle, waiting fetch releases its memory each time that the fetch is renewed.
 const END_TURNOVER: u64 = 3;
 
-/// One of the ledgers of a shard.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Resource {
-    Stored,
-    Borrowed,
-    Connections,
-}
-
-impl Resource {
-    pub const ALL: [Self; 3] = [Self::Stored, Self::Borrowed, Self::Connections];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Stored => "stored",
-            Self::Borrowed => "borrowed",
-            Self::Connections => "connections",
-        }
+wire_enum! {
+    /// One of the ledgers of a shard.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum Resource {
+        Stored = 0 => "stored",
+        Borrowed = 1 => "borrowed",
+        Connections = 2 => "connections",
     }
 }
 
@@ -183,22 +174,10 @@ impl Shortages {
     }
 }
 
-fn read_use(reader: &mut Reader<'_>) -> Result<Use, DecodeError> {
-    Use::ALL.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError)
-}
-
-fn write_use(writer: &mut Writer, purpose: &Use) {
-    writer.u8(*purpose as u8);
-}
-
 fields!(ResourceUse { shard, resource, held, capacity, largest, refusals });
-values! {
-    Resource: |writer, resource| writer.u8(*resource as u8), |reader| {
-        Self::ALL.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError)
-    };
-}
+numbered!(Resource);
 variants!(Holder {
     0 => None,
-    1 => Account { account, held, room, released, main_use(read_use, write_use) },
+    1 => Account { account, held, room, released, main_use },
     2 => Address { address, held },
 });

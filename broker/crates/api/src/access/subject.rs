@@ -1,7 +1,7 @@
 //! [`Subject`]: the client that the ACL rules are applied to.
 
 use std::cmp::Ordering;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use corelog_base::account::Account;
 use corelog_base::codec::{DecodeError, Field, Reader, Writer};
@@ -97,8 +97,8 @@ impl Field for Subject {
             Self::Superuser => writer.u8(2),
             Self::User { principal, address } => {
                 writer.u8(3);
-                writer.text(principal.as_str());
-                writer.address(SocketAddr::new(*address, 0));
+                writer.put(principal);
+                writer.put(address);
             }
         }
     }
@@ -108,13 +108,7 @@ impl Field for Subject {
             0 => Ok(Self::Unauthenticated),
             1 => Ok(Self::UNSECURED),
             2 => Ok(Self::Superuser),
-            3 => {
-                let principal = Principal::parse(reader.text()?).or(Err(DecodeError))?;
-                let stored = reader.address()?;
-                // Reject an address that contains anything besides the IP, so that each subject has only one encoding.
-                let is_plain = stored == SocketAddr::new(stored.ip(), 0);
-                is_plain.then(|| Self::User { principal, address: stored.ip() }).ok_or(DecodeError)
-            }
+            3 => Ok(Self::User { principal: reader.get()?, address: reader.get()? }),
             _ => Err(DecodeError),
         }
     }

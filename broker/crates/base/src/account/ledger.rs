@@ -6,7 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 
+use corelog_protocol::wire_enum;
+
 use super::{Account, Tenant, share};
+use crate::codec::numbered;
 
 /// Number of small accounts that a report samples, in addition to the large accounts. Sampling is necessary because
 /// clients can create any number of small accounts.
@@ -15,44 +18,24 @@ const SAMPLED_ACCOUNTS_MAX: usize = 512;
 /// accounts.
 const SAMPLED_TENANTS_MAX: usize = 8_192;
 
-/// The purpose of a charge. It tells the operator what an account holds, and has no effect on the share.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Use {
-    Connections,
-    /// Requests that are being received or are waiting.
-    Requests,
-    /// Replies that the client has not read.
-    Replies,
-    /// Watches and fetch sessions.
-    Sessions,
-    Groups,
-    Queues,
-    Transactions,
-}
-
-impl Use {
-    pub const ALL: [Self; 7] = [
-        Self::Connections,
-        Self::Requests,
-        Self::Replies,
-        Self::Sessions,
-        Self::Groups,
-        Self::Queues,
-        Self::Transactions,
-    ];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Connections => "connections",
-            Self::Requests => "requests",
-            Self::Replies => "replies",
-            Self::Sessions => "sessions",
-            Self::Groups => "groups",
-            Self::Queues => "queues",
-            Self::Transactions => "transactions",
-        }
+wire_enum! {
+    /// The purpose of a charge. It tells the operator what an account holds, and has no effect on the share.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum Use {
+        Connections = 0 => "connections",
+        /// Requests that are being received or are waiting.
+        Requests = 1 => "requests",
+        /// Replies that the client has not read.
+        Replies = 2 => "replies",
+        /// Watches and fetch sessions.
+        Sessions = 3 => "sessions",
+        Groups = 4 => "groups",
+        Queues = 5 => "queues",
+        Transactions = 6 => "transactions",
     }
 }
+
+numbered!(Use);
 
 /// Tracks how much of one bounded resource each account uses. Clones share the counts.
 ///

@@ -15,14 +15,14 @@ mod ledger;
 pub mod share;
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use corelog_protocol::access::Principal;
 
 pub use self::fair_queue::FairQueue;
 pub use self::ledger::{Charge, Holding, Ledger, Use};
-use crate::codec::{DecodeError, Field, Reader, Writer};
+use crate::codec::{fields, values, variants};
 
 /// Maximum length of an application name, in bytes.
 pub const APPLICATION_BYTES_MAX: usize = 64;
@@ -120,47 +120,21 @@ impl fmt::Display for Account {
     }
 }
 
-impl Field for Account {
-    fn write(&self, writer: &mut Writer) {
-        match self {
-            Self::Unknown => writer.u8(0),
-            Self::Reserve => writer.u8(1),
-            Self::User(principal) => {
-                writer.u8(2);
-                writer.text(principal.as_str());
-            }
-            Self::Application(application) => {
-                writer.u8(3);
-                writer.address(SocketAddr::new(application.address, 0));
-                writer.text(&application.name);
-            }
-        }
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        match reader.u8()? {
-            0 => Ok(Self::Unknown),
-            1 => Ok(Self::Reserve),
-            2 => Principal::parse(reader.text()?).map(Self::User).or(Err(DecodeError)),
-            3 => {
-                let stored = reader.address()?;
-                let name = reader.text()?;
-
-                // Reject an address that contains anything besides the IP, so that each account has only one encoding.
-                let address = stored.ip();
-                if stored != SocketAddr::new(address, 0) || name.len() > APPLICATION_BYTES_MAX {
-                    return Err(DecodeError);
-                }
-                Ok(Self::Application(Arc::new(Application { address, name: name.into() })))
-            }
-            _ => Err(DecodeError),
-        }
-    }
+variants!(Account {
+    0 => Unknown,
+    1 => Reserve,
+    2 => User(principal),
+    3 => Application(application),
+});
+fields!(Application { address, name } if |application| application.name.len() <= APPLICATION_BYTES_MAX);
+values! {
+    Arc<Application>: |writer, application| writer.put(&**application), |reader| reader.get::<Application>().map(Arc::new);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::{Reader, Writer};
 
     pub(super) fn client(host: u8, client_id: &str) -> Account {
         Account::of_client([10, 0, 0, host].into(), client_id)

@@ -17,7 +17,7 @@ use corelog_protocol::access::{
 use corelog_protocol::message::{AccessEdit, PasswordVerifier};
 use corelog_protocol::scram::{Mechanism, Verifier};
 
-use super::{DecodeError, Reader, Writer, fields, values, variants};
+use super::{DecodeError, Reader, Writer, fields, numbered, values, variants};
 
 fields!(Rule {
     principal, kind, pattern, operation, permission, host(read_host, write_host)
@@ -41,19 +41,12 @@ variants!(AccessEdit {
     11 => RemoveQuota { entity, kind },
 });
 
+numbered!(Mechanism, Operation, Permission, QuotaKind, ResourceKind);
 values! {
     Principal: |writer, principal| writer.text(principal.as_str()),
         |reader| Self::parse(reader.text()?).or(Err(DecodeError));
     QuotaEntity: |writer, entity| writer.text(&entity.to_wire()),
         |reader| Self::from_wire(reader.text()?).or(Err(DecodeError));
-    Mechanism: |writer, mechanism| writer.u8(mechanism.to_wire()),
-        |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
-    Operation: |writer, operation| writer.u8(operation.to_wire()),
-        |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
-    Permission: |writer, permission| writer.u8(permission.to_wire()),
-        |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
-    QuotaKind: |writer, kind| writer.u8(kind.to_wire()), |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
-    ResourceKind: |writer, kind| writer.u8(kind.to_wire()), |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
     Pattern: |writer, pattern| {
         writer.u8(pattern.pattern_type());
         writer.text(pattern.name());

@@ -1,6 +1,7 @@
 //! Encodings of types from the protocol and the standard library. Rust's orphan rule requires these encodings to be in
 //! the crate that defines [`Field`].
 
+use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -8,12 +9,12 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::ids::{ClusterId, Offset, ProducerId};
 use corelog_protocol::message::{
-    AbortedRange, Cleanup, CleanupChanges, CleanupPolicy, HealingState, HealingStatus, Operation,
-    QueueSettings, SlowOutcome, SlowRequest, TopicChanges,
+    AbortedRange, Assigner, Cleanup, CleanupChanges, CleanupPolicy, HealingState, HealingStatus,
+    LeaseEnd, Operation, QueueSettings, SlowOutcome, SlowRequest, Subscription, TopicChanges,
 };
 use corelog_protocol::pool::{LanePurpose, Pool, PoolName};
 
-use super::{DecodeError, Field, Reader, Writer, fields, values, variants};
+use super::{DecodeError, Field, Reader, Writer, fields, numbered, values, variants};
 use crate::io::disk::DirectoryId;
 use crate::io::time::Wall;
 
@@ -55,17 +56,19 @@ variants!(Operation {
 fields!(Pool { name, shards, lanes, disk(read_optional, write_optional) });
 fields!(HealingStatus { state, replicas_lost, wait_ms });
 fields!(AbortedRange { producer, first(read_offset), last(read_offset) });
+fields!(Subscription { pattern, topics });
+variants!(LanePurpose {
+    0 => Ordinary,
+    1 => MadeFor(pool),
+    2 => GivenTo(pool),
+});
 
+numbered!(Assigner, CleanupPolicy, HealingState, LeaseEnd, SlowOutcome);
 values! {
-    CleanupPolicy: |writer, policy| writer.u8(*policy as u8), |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
     ProducerId: |writer, id| writer.u64(id.0), |reader| reader.get_if(|id: &u64| *id <= Self::MAX.0).map(Self);
     TransactionOutcome: |writer, outcome| writer.u8(*outcome as u8), |reader| {
         Ok(if reader.get()? { Self::Commit } else { Self::Abort })
     };
-    HealingState: |writer, state| writer.u8(*state as u8),
-        |reader| Self::ALL.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError);
-    SlowOutcome: |writer, outcome| writer.u8(*outcome as u8),
-        |reader| Self::ALL.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError);
     ClusterId: |writer, id| writer.items(&[(id.0 >> 64) as u64, id.0 as u64]),
         |reader| Ok(Self(u128::from(reader.u64()?) << 64 | u128::from(reader.u64()?)));
     PoolName: |writer, name| writer.text(name.as_str()), |reader| reader.text()?.parse().or(Err(DecodeError));
@@ -73,28 +76,14 @@ values! {
     ErrorCode: |writer, code| writer.u16(code.to_wire()), |reader| Self::from_wire(reader.u16()?).ok_or(DecodeError);
     String: |writer, text| writer.text(text), |reader| reader.text().map(Self::from);
     Wall: |writer, time| writer.u64(time.0.cast_unsigned()), |reader| Ok(Self(reader.u64()?.cast_signed()));
+    IpAddr: |writer, address| writer.address(SocketAddr::new(*address, 0)), |reader| {
+        // Reject an address that contains anything besides the IP, so that each value has only one encoding.
+        let stored = reader.address()?;
+        (stored == SocketAddr::new(stored.ip(), 0)).then_some(stored.ip()).ok_or(DecodeError)
+    };
     Range<Offset>: |writer, range| writer.items(&[range.start, range.end]), |reader| {
         Some(read_offset(reader)?..read_offset(reader)?).filter(|range| !range.is_empty()).ok_or(DecodeError)
     };
-}
-
-impl Field for LanePurpose {
-    fn write(&self, writer: &mut Writer) {
-        match *self {
-            Self::Ordinary => writer.u8(0),
-            Self::MadeFor(pool) => writer.put(&(1u8, pool)),
-            Self::GivenTo(pool) => writer.put(&(2u8, pool)),
-        }
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        match reader.u8()? {
-            0 => Ok(Self::Ordinary),
-            1 => reader.get().map(Self::MadeFor),
-            2 => reader.get().map(Self::GivenTo),
-            _ => Err(DecodeError),
-        }
-    }
 }
 
 /// A small set, such as the replicas of a lane. It is encoded as a u8 count followed by the elements. Callers validate
@@ -119,6 +108,16 @@ pub fn write_optional<T: Field>(writer: &mut Writer, value: &Option<T>) {
 /// Reads a value written by [`write_optional`].
 pub fn read_optional<T: Field>(reader: &mut Reader<'_>) -> Result<Option<T>, DecodeError> {
     reader.get::<bool>()?.then(|| reader.get()).transpose()
+}
+
+/// Writes a value without a presence flag, for a row of `variants!` whose tag already says that there is one.
+pub fn write_some<T: Field>(writer: &mut Writer, value: &Option<T>) {
+    writer.items(value.as_slice());
+}
+
+/// Reads a value written by [`write_some`].
+pub fn read_some<T: Field>(reader: &mut Reader<'_>) -> Result<Option<T>, DecodeError> {
+    reader.get().map(Some)
 }
 
 /// Reads an offset of at most [`OFFSET_MAX`].

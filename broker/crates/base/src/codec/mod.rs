@@ -16,7 +16,7 @@ use bytes::Bytes;
 use corelog_protocol::ids::{
     BrokerId, Epoch, Incarnation, LaneId, Lsn, Offset, PartitionId, Position, ShardId, TopicId,
 };
-pub use foreign::{OFFSET_MAX, read_offset, read_optional, write_optional};
+pub use foreign::{OFFSET_MAX, read_offset, read_optional, read_some, write_optional, write_some};
 
 /// The bytes are too short, corrupt, or of an unknown format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -246,14 +246,23 @@ pub fn decode_value<T: Field>(format: u8, body: &[u8]) -> Result<T, DecodeError>
     reader.finish().map(|()| value)
 }
 
+#[doc(hidden)]
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 /// Implements [`Field`] for a struct: `fields!(Type { first, second })`, with the fields in encoding order.
 ///
 /// - `name(read)` decodes a field with its own function, for example to check a range.
 /// - `name(read, write)` gives a field its own encoding.
-/// - `if check` after the braces rejects a decoded value that fails the check.
+/// - `without { names }` after the braces lists fields that are not encoded. They decode as their default.
+/// - `if check` at the end rejects a decoded value that fails the check.
 #[macro_export]
 macro_rules! fields {
-    ($type:ident { $($name:ident $(($read:expr $(, $write:expr)?))?),* } $(if $check:expr)?) => {
+    (
+        $type:ident { $($name:ident $(($read:expr $(, $write:expr)?))?),* }
+        $(without { $($absent:ident),* })? $(if $check:expr)?
+    ) => {
         impl $crate::codec::Field for $type {
             fn write(&self, writer: &mut $crate::codec::Writer) {
                 $($crate::codec::fields!(@write $($($write)?)?)(writer, &self.$name);)*
@@ -261,7 +270,8 @@ macro_rules! fields {
 
             fn read(reader: &mut $crate::codec::Reader<'_>) -> Result<Self, $crate::codec::DecodeError> {
                 $(let $name = $crate::codec::fields!(@read $($read)?)(reader)?;)*
-                Some(Self { $($name),* })$(.filter($check))?.ok_or($crate::codec::DecodeError)
+                let decoded = Self { $($name,)* $($($absent: Default::default(),)*)? };
+                Some(decoded)$(.filter($check))?.ok_or($crate::codec::DecodeError)
             }
         }
     };
@@ -272,22 +282,45 @@ macro_rules! fields {
 
 /// Implements [`Variants`] from rows `tag => Name { fields }`, `tag => Name(value)` or `tag => Name`. Fields are listed
 /// as in `fields!`.
+///
+/// - A variant can have several rows, so that it keeps its older encoding while a newer field is unused. A row with
+///   `without { names }` is chosen only if those fields have their default. The first row that fits is used.
+/// - A last row `_ => Name { field, ..inner }` wraps another enum, and takes its tag from `inner`.
 #[macro_export]
 macro_rules! variants {
-    ($type:ty { $(
-        $tag:literal => $variant:ident
-        $({ $($name:ident $(($read:expr $(, $write:expr)?))?),* })? $(($value:ident))?,
-    )* }) => {
+    (@other $tag:ident $reader:ident) => { Err($crate::codec::DecodeError) };
+    (@other $tag:ident $reader:ident $outer:ident $head:ident $inner:ident) => {
+        Ok(Self::$outer { $head: $reader.get()?, $inner: $crate::codec::Variants::read_fields($tag, $reader)? })
+    };
+    ($type:ty {
+        $(
+            $tag:literal => $variant:ident
+            $({ $($name:ident $(($read:expr $(, $write:expr)?))?),* } $(without { $($absent:ident),* })?)?
+            $(($value:ident))?,
+        )*
+        $(_ => $outer:ident { $head:ident, ..$inner:ident },)?
+    }) => {
         impl $crate::codec::Variants for $type {
             fn tag(&self) -> u8 {
-                match self { $(Self::$variant { .. } => $tag,)* }
+                match self {
+                    $(Self::$variant { $($($($absent,)*)?)? .. }
+                        $($(if $($crate::codec::is_default($absent))&&*)?)? => $tag,)*
+                    $(Self::$outer { $inner, .. } => $crate::codec::Variants::tag($inner),)?
+                }
             }
 
             fn write_fields(&self, writer: &mut $crate::codec::Writer) {
-                match self { $(Self::$variant $({ $($name),* })? $(($value))? => {
-                    $($($crate::codec::fields!(@write $($($write)?)?)(writer, $name);)*)?
-                    $(writer.put($value);)?
-                })* }
+                match self {
+                    $(Self::$variant $({ $($name,)* $($($absent,)*)? })? $(($value))?
+                        $($(if $($crate::codec::is_default($absent))&&*)?)? => {
+                        $($($crate::codec::fields!(@write $($($write)?)?)(writer, $name);)*)?
+                        $(writer.put($value);)?
+                    })*
+                    $(Self::$outer { $head, $inner } => {
+                        writer.put($head);
+                        $crate::codec::Variants::write_fields($inner, writer);
+                    })?
+                }
             }
 
             fn read_fields(
@@ -298,9 +331,9 @@ macro_rules! variants {
                     $($tag => {
                         $($(let $name = $crate::codec::fields!(@read $($read)?)(reader)?;)*)?
                         $(let $value = reader.get()?;)?
-                        Ok(Self::$variant $({ $($name),* })? $(($value))?)
+                        Ok(Self::$variant $({ $($name,)* $($($absent: Default::default(),)*)? })? $(($value))?)
                     })*
-                    _ => Err($crate::codec::DecodeError),
+                    _ => $crate::codec::variants!(@other tag reader $($outer $head $inner)?),
                 }
             }
         }
@@ -324,7 +357,19 @@ macro_rules! values {
     )*};
 }
 
+/// Implements [`Field`] for enums that have `to_wire` and `from_wire`, and are encoded as that one byte.
+#[macro_export]
+macro_rules! numbered {
+    ($($type:ty),*) => {
+        $crate::codec::values! {$(
+            $type: |writer, value| writer.u8(value.to_wire()),
+                |reader| Self::from_wire(reader.u8()?).ok_or($crate::codec::DecodeError);
+        )*}
+    };
+}
+
 pub use fields;
+pub use numbered;
 pub use values;
 pub use variants;
 
@@ -334,6 +379,7 @@ values! {
     u16: |writer, value| writer.u16(*value), |reader| reader.u16();
     u32: |writer, value| writer.u32(*value), |reader| reader.u32();
     u64: |writer, value| writer.u64(*value), |reader| reader.u64();
+    i32: |writer, value| writer.u32(value.cast_unsigned()), |reader| reader.u32().map(u32::cast_signed);
     bool: |writer, flag| writer.u8(u8::from(*flag)), |reader| Ok(reader.get_if(|byte: &u8| *byte <= 1)? == 1);
     Box<str>: |writer, text| writer.text(text), |reader| reader.text().map(Self::from);
     Bytes: |writer, bytes| writer.bytes(bytes), |reader| reader.bytes().map(Self::copy_from_slice);

@@ -98,8 +98,7 @@ impl State {
         writer.put(&self.draining);
         writer.u32(self.first_lanes);
         writer.put(&self.settings);
-        writer.u32(self.lanes.len() as u32);
-        self.lanes.iter().for_each(|lane| lane.write(&mut writer));
+        writer.put(&*self.lanes);
         if version >= CLUSTER_VERSION_0_7 {
             writer.u64(self.founding);
             self.lanes.iter().for_each(|lane| writer.put(&lane.has_loss));
@@ -164,7 +163,7 @@ impl State {
         let mut ids = (1..).map(LaneId);
         state.lanes = Arc::new(reader.list(|reader| {
             let id = ids.next().ok_or(DecodeError)?;
-            LaneRecord::read(id, reader)
+            Ok(LaneRecord { id, ..reader.get::<LaneRecord>()? })
         })?);
         if version >= CLUSTER_VERSION_0_7 {
             state.founding = reader.u64()?;

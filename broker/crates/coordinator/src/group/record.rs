@@ -38,7 +38,6 @@ use corelog_protocol::ids::{Epoch, Offset, PartitionId, ProducerId, TopicId};
 use corelog_protocol::message::{Assigner, CommittedOffset, Subscription};
 
 use super::classic::ClassicRecord;
-use super::subscriptions;
 use crate::journal::JournalRecord;
 
 const FORMAT: u8 = 2;
@@ -147,16 +146,12 @@ impl JournalRecord for Record {
     fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new(FORMAT, self.tag());
         match self {
-            Self::Header(header) => {
-                out.u32(header.epoch.cast_unsigned());
-                out.u8(header.assigner as u8);
-                out.u64(header.used_at.0.cast_unsigned());
-                out.put(&header.beginning);
-            }
+            Self::Header(header) => out.put(header),
             Self::Account(account) => out.put(account),
             Self::Deleted => {}
             Self::Member(id, member) => {
-                write_member(&mut out, id, member);
+                out.text(id);
+                out.put(&**member);
                 if member.subject != Subject::UNSECURED {
                     out.put(&member.subject);
                 }
@@ -166,7 +161,8 @@ impl JournalRecord for Record {
                 out.bytes(bytes);
             }
             Self::LargeMember { id, rest, like } => {
-                write_member(&mut out, id, rest);
+                out.text(id);
+                out.put(&**rest);
                 out.put(&rest.subject);
                 out.text(like.as_deref().unwrap_or_default());
             }
@@ -197,17 +193,13 @@ impl JournalRecord for Record {
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (tag, mut fields) = Reader::new(bytes, FORMAT)?;
         let record = match tag {
-            1 => Self::Header(Header {
-                epoch: fields.u32()?.cast_signed(),
-                assigner: *Assigner::ALL.get(usize::from(fields.u8()?)).ok_or(DecodeError)?,
-                used_at: Wall(fields.u64()?.cast_signed()),
-                beginning: fields.get()?,
-            }),
+            1 => Self::Header(fields.get()?),
             2 => Self::Deleted,
             14 => Self::Account(fields.get()?),
             3 | 8 => {
                 let id = fields.text()?.into();
-                let mut member = read_registration(&mut fields)?;
+                let mut member: Registration = fields.get()?;
+                member.subject = Subject::UNSECURED;
                 if tag == 8 {
                     member.subject = fields.get_if(|subject| *subject != Subject::UNSECURED)?;
                 }
@@ -216,7 +208,7 @@ impl JournalRecord for Record {
             12 => Self::SubscriptionPart { position: fields.u32()?, bytes: fields.bytes()?.into() },
             13 => {
                 let id = fields.text()?.into();
-                let mut rest = read_registration(&mut fields)?;
+                let mut rest: Registration = fields.get()?;
                 rest.subject = fields.get()?;
                 let like = Some(fields.text()?).filter(|like| !like.is_empty()).map(Arc::from);
                 Self::LargeMember { id, rest: Arc::new(rest), like }
@@ -257,6 +249,12 @@ impl JournalRecord for Record {
     }
 }
 
+codec::fields!(Header { epoch, assigner, used_at, beginning });
+// Whether a subject follows depends on the record's tag.
+codec::fields!(Registration {
+    epoch, previous_epoch, is_away, instance, rack, rebalance_timeout_ms, session_timeout_ms, reconnect_grace_ms,
+    subscription(read_subscription, write_subscription), kafka(read_optional, write_optional)
+} without { subject });
 codec::fields!(Beginning { at, first_new_partition });
 codec::fields!(KafkaClient { client_id, host, assignor(read_assignor, write_assignor) });
 
@@ -278,35 +276,13 @@ fn read_assignor(fields: &mut Reader<'_>) -> Result<Option<Assignor>, DecodeErro
 }
 
 /// Writes every field except the subject.
-fn write_member(out: &mut Writer, id: &str, member: &Registration) {
-    out.text(id);
-    out.u32(member.epoch.cast_unsigned());
-    out.u32(member.previous_epoch.cast_unsigned());
-    out.u8(member.is_away.into());
-    out.text(&member.instance);
-    out.text(&member.rack);
-    out.u32(member.rebalance_timeout_ms);
-    out.u32(member.session_timeout_ms);
-    out.u32(member.reconnect_grace_ms);
-    subscriptions::write_fields(out, &member.subscription);
-    write_optional(out, &member.kafka);
+fn write_subscription(out: &mut Writer, subscription: &Subscription) {
+    out.put(subscription);
 }
 
 /// Reads every field except the subject.
-fn read_registration(fields: &mut Reader<'_>) -> Result<Registration, DecodeError> {
-    Ok(Registration {
-        epoch: fields.u32()?.cast_signed(),
-        previous_epoch: fields.u32()?.cast_signed(),
-        is_away: fields.get()?,
-        instance: fields.text()?.into(),
-        rack: fields.text()?.into(),
-        rebalance_timeout_ms: fields.u32()?,
-        session_timeout_ms: fields.u32()?,
-        reconnect_grace_ms: fields.u32()?,
-        subscription: Arc::new(subscriptions::read_fields(fields)?),
-        kafka: read_optional(fields)?,
-        subject: Subject::UNSECURED,
-    })
+fn read_subscription(fields: &mut Reader<'_>) -> Result<Arc<Subscription>, DecodeError> {
+    fields.get::<Subscription>().map(Arc::new)
 }
 
 fn write_offset(out: &mut Writer, committed: &CommittedOffset) {

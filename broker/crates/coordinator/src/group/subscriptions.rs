@@ -14,7 +14,7 @@
 
 use std::sync::Arc;
 
-use corelog_base::codec::{DecodeError, Reader, Writer};
+use corelog_base::codec::{self, DecodeError};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::Subscription;
 
@@ -206,26 +206,9 @@ pub fn member_records(
 }
 
 fn encode(subscription: &Subscription) -> Vec<u8> {
-    let mut out = Writer::new(FORMAT, 0);
-    write_fields(&mut out, subscription);
-    out.finish()
+    codec::encode_value(FORMAT, subscription)
 }
 
 fn decode(bytes: &[u8]) -> Result<Subscription, DecodeError> {
-    let (_, mut fields) = Reader::new(bytes, FORMAT)?;
-    let subscription = read_fields(&mut fields)?;
-    fields.finish().map(|()| subscription)
-}
-
-pub fn write_fields(out: &mut Writer, subscription: &Subscription) {
-    out.text(&subscription.pattern);
-    out.u32(subscription.topics.len() as u32);
-    subscription.topics.iter().for_each(|topic| out.text(topic));
-}
-
-pub fn read_fields(fields: &mut Reader<'_>) -> Result<Subscription, DecodeError> {
-    Ok(Subscription {
-        pattern: fields.text()?.into(),
-        topics: fields.list(|fields| fields.text().map(String::from))?,
-    })
+    codec::decode_value(FORMAT, bytes)
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use corelog_api::Subject;
 use corelog_base::codec::{
-    self, DecodeError, OFFSET_MAX, Reader, Writer, fields, read_offset, values, variants,
+    self, DecodeError, OFFSET_MAX, Reader, fields, read_offset, values, variants,
 };
 use corelog_base::io::time::Wall;
 use corelog_base::removed_jobs::{FORMAT, RemovedJobs};
@@ -222,7 +222,7 @@ variants!(Record {
     8 => Totals(totals),
     9 => OwnedSettings { settings, owner },
     10 => Granted { lease, ranges(read_leased) },
-    11 => Revoked { cause(read_cause, write_cause), attempts(read_attempts) },
+    11 => Revoked { cause, attempts(read_attempts) },
     12 => AttemptWords { words },
     13 => Revocations { horizon, list },
     14 => Deleted,
@@ -237,7 +237,7 @@ variants!(Stage {
 5 => Staged(producer),
 });
 fields!(Lease { id, worker, fetch, length_ms, is_isolated });
-fields!(Revocation { lease, offsets, cause(read_cause, write_cause) });
+fields!(Revocation { lease, offsets, cause });
 fields!(AttemptWord { index, bits, attempt } if |word| word.index <= OFFSET_MAX / 64);
 fields!(Attempt { deliveries, stage });
 fields!(Totals { accepted, rejected, expired, unreadable });
@@ -255,14 +255,6 @@ fn read_leased(reader: &mut Reader<'_>) -> Result<Vec<Range<Offset>>, DecodeErro
         ranges.iter().map(|range| range.end.0 - range.start.0).fold(0, u64::saturating_add)
             <= u64::from(QUEUE_RECORDS_MAX)
     })
-}
-
-fn read_cause(reader: &mut Reader<'_>) -> Result<LeaseEnd, DecodeError> {
-    LeaseEnd::ALL.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError)
-}
-
-fn write_cause(writer: &mut Writer, cause: &LeaseEnd) {
-    writer.u8(*cause as u8);
 }
 
 fn read_attempts(reader: &mut Reader<'_>) -> Result<Vec<(Offset, Attempt)>, DecodeError> {

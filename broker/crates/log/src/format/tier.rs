@@ -106,11 +106,14 @@ pub struct TierPartition {
     pub evicted_times: Option<Times>,
 }
 
+// The fields added since cluster version 4 are stored after the main encoding, so that the main encoding stays
+// byte-compatible with release 0.4.0.
 fields!(Backup { generation, erased, bytes, renewed_bytes, renewed_at });
 fields!(Renewal { position, generation, erased });
 fields!(TierPartition {
-    local_start, remote_log_end, end(read_offset), is_in_renewal, evicted_times(read_later, write_later)
-} if |partition| partition.local_start <= partition.remote_log_end && partition.remote_log_end <= partition.end);
+    local_start, remote_log_end, end(read_offset), is_in_renewal
+} without { evicted_times }
+  if |partition| partition.local_start <= partition.remote_log_end && partition.remote_log_end <= partition.end);
 fields!(TierImage {
     chain,
     founder,
@@ -119,21 +122,11 @@ fields!(TierImage {
     backup,
     renewal(read_optional, write_optional),
     history_bytes,
-    partitions(read_partitions, write_partitions),
-    skipped(read_later, write_later),
-    holes(read_later, write_later),
-    restorable_starts(read_later, write_later)
-} if |image| image.uploaded_end.0 <= POSITION_MAX && image.number() < POSITION_MAX);
+    partitions(read_partitions, write_partitions)
+} without { skipped, holes, restorable_starts }
+  if |image| image.uploaded_end.0 <= POSITION_MAX && image.number() < POSITION_MAX);
 
 type ByPartition = BTreeMap<PartitionId, TierPartition>;
-
-/// Together with `write_later`, leaves a field out of the main encoding. The fields added since cluster version 4 are
-/// stored after the main encoding, so that the main encoding stays byte-compatible with release 0.4.0.
-fn read_later<T: Default>(_: &mut Reader<'_>) -> Result<T, DecodeError> {
-    Ok(T::default())
-}
-
-fn write_later<T>(_: &mut Writer, _: &T) {}
 
 fn read_partitions(reader: &mut Reader<'_>) -> Result<ByPartition, DecodeError> {
     Ok(reader.get::<Vec<(PartitionId, TierPartition)>>()?.into_iter().collect())
