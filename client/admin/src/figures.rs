@@ -5,36 +5,63 @@ use std::collections::BTreeMap;
 
 use corelog::cluster::TopicLoad;
 use corelog::{BrokerId, ShardId, StageTimes, StatusReply};
+use schemars::JsonSchema;
 use serde::Serialize;
 
-/// One shard's activity between two readings. The fields are the keys of `top --json`.
-#[derive(Clone, Debug, Serialize)]
-pub struct ShardFigures {
-    pub broker: u32,
-    pub shard: u16,
-    pub busy_percent: u64,
-    pub stolen_percent: u64,
-    /// Batches that are waiting for their commit or for space in a log.
-    pub queue: u64,
-    pub per_second: Rates,
-    pub peak: Peak,
-    /// Produce latency inside the broker.
-    pub produce: Latency,
-    pub stages: Vec<Latency>,
-    pub commits: CommitTimes,
-    pub lanes: u64,
-    pub lanes_led: u64,
-    pub connections: u64,
-    pub memory_used_bytes: u64,
-    pub memory_budget_bytes: u64,
-    /// The pool for which the shard is reserved.
-    pub pool: Option<String>,
-    /// The shard's topics, sorted by bytes, highest first.
-    pub topics: Vec<TopicFigures>,
+use crate::results;
+
+results! {
+    /// One shard's activity between two readings. The fields are the keys of `top --json`.
+    struct ShardFigures(broker: BrokerId, shard: ShardId, now: &Counters<'_>, grown: &Counters<'_>, elapsed_ms: u64) {
+        broker: u32 = broker.0,
+        shard: u16 = shard.0,
+        busy_percent: u64 = percent(grown.get("busy_us"), grown.get("sampled_us")),
+        stolen_percent: u64 = percent(grown.get("stolen_us"), grown.get("sampled_us")),
+        /// Batches that are waiting for their commit or for space in a log.
+        queue: u64 = now.get("batches_pending").saturating_add(now.get("batches_waiting")),
+        per_second: Rates = Rates::of(&|name: &str| grown.get(name).saturating_mul(1_000) / elapsed_ms),
+        peak: Peak = Peak::of(now),
+        /// Produce latency inside the broker.
+        produce: Latency = grown.latency("total"),
+        stages: Vec<Latency> = StageTimes::NAMES.map(|stage| grown.latency(stage)).into(),
+        commits: CommitTimes = CommitTimes::of(now),
+        // Shard 0 also counts the metadata lane.
+        lanes: u64 = now.get("lanes").saturating_sub((shard.0 == 0).into()),
+        lanes_led: u64 = now.get("lanes_led"),
+        connections: u64 = now.get("connections"),
+        memory_used_bytes: u64 = now.get("memory_used_bytes"),
+        memory_budget_bytes: u64 = now.get("memory_budget_bytes"),
+        /// The pool for which the shard is reserved.
+        pool: Option<String> = None,
+        /// The shard's topics, sorted by bytes, highest first.
+        topics: Vec<TopicFigures> = Vec::new(),
+    }
+
+    struct Rates(rate: &dyn Fn(&str) -> u64) {
+        records_in: u64 = rate("records_in"),
+        bytes_in: u64 = rate("batch_bytes_in"),
+        bytes_out: u64 = rate("fetch_bytes_out"),
+        commits: u64 = rate("log_commits") + rate("journal_writes"),
+    }
+
+    /// The highest load of any 5 s in the last hour. Rates are per second.
+    struct Peak(now: &Counters<'_>) {
+        busy_percent: u64 = now.get("peak_busy_percent"),
+        records_in: u64 = now.get("peak_records_in"),
+        bytes_in: u64 = now.get("peak_bytes_in"),
+    }
+
+    /// Disk latencies over the last one to two minutes, as leader and as follower.
+    struct CommitTimes(now: &Counters<'_>) {
+        write_p50_us: u64 = now.get("commit_write_p50_us"),
+        write_p99_us: u64 = now.get("commit_write_p99_us"),
+        flush_p50_us: u64 = now.get("commit_flush_p50_us"),
+        flush_p99_us: u64 = now.get("commit_flush_p99_us"),
+    }
 }
 
 /// A topic's traffic on one shard, per second, over the last complete 5 s interval.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub struct TopicFigures {
     pub topic: String,
     pub lanes: Vec<u32>,
@@ -43,33 +70,8 @@ pub struct TopicFigures {
     pub bytes_out: u64,
 }
 
-#[derive(Clone, Debug, Serialize)]
-pub struct Rates {
-    pub records_in: u64,
-    pub bytes_in: u64,
-    pub bytes_out: u64,
-    pub commits: u64,
-}
-
-/// The highest load of any 5 s in the last hour. Rates are per second.
-#[derive(Clone, Debug, Serialize)]
-pub struct Peak {
-    pub busy_percent: u64,
-    pub records_in: u64,
-    pub bytes_in: u64,
-}
-
-/// Disk latencies over the last one to two minutes, as leader and as follower.
-#[derive(Clone, Debug, Serialize)]
-pub struct CommitTimes {
-    pub write_p50_us: u64,
-    pub write_p99_us: u64,
-    pub flush_p50_us: u64,
-    pub flush_p99_us: u64,
-}
-
 /// Latency of one stage, or 0 if no request has spent time in it.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Latency {
     pub stage: &'static str,
     pub mean_us: u64,
@@ -78,7 +80,7 @@ pub struct Latency {
 }
 
 /// Counters of one shard, by name.
-struct Counters<'a>(BTreeMap<&'a str, u64>);
+pub struct Counters<'a>(BTreeMap<&'a str, u64>);
 
 impl ShardFigures {
     pub fn between(broker: BrokerId, before: &StatusReply, after: &StatusReply) -> Vec<Self> {
@@ -89,41 +91,7 @@ impl ShardFigures {
         let of = |shard: ShardId| {
             let now = Counters::of(after, shard);
             let grown = now.minus(&Counters::of(before, shard));
-            let rate = |name| grown.get(name).saturating_mul(1_000) / elapsed_ms;
-            Self {
-                broker: broker.0,
-                shard: shard.0,
-                busy_percent: percent(grown.get("busy_us"), grown.get("sampled_us")),
-                stolen_percent: percent(grown.get("stolen_us"), grown.get("sampled_us")),
-                queue: now.get("batches_pending").saturating_add(now.get("batches_waiting")),
-                per_second: Rates {
-                    records_in: rate("records_in"),
-                    bytes_in: rate("batch_bytes_in"),
-                    bytes_out: rate("fetch_bytes_out"),
-                    commits: rate("log_commits") + rate("journal_writes"),
-                },
-                peak: Peak {
-                    busy_percent: now.get("peak_busy_percent"),
-                    records_in: now.get("peak_records_in"),
-                    bytes_in: now.get("peak_bytes_in"),
-                },
-                produce: grown.latency("total"),
-                stages: StageTimes::NAMES.map(|stage| grown.latency(stage)).into(),
-                commits: CommitTimes {
-                    write_p50_us: now.get("commit_write_p50_us"),
-                    write_p99_us: now.get("commit_write_p99_us"),
-                    flush_p50_us: now.get("commit_flush_p50_us"),
-                    flush_p99_us: now.get("commit_flush_p99_us"),
-                },
-                // Shard 0 also counts the metadata lane.
-                lanes: now.get("lanes").saturating_sub((shard.0 == 0).into()),
-                lanes_led: now.get("lanes_led"),
-                connections: now.get("connections"),
-                memory_used_bytes: now.get("memory_used_bytes"),
-                memory_budget_bytes: now.get("memory_budget_bytes"),
-                pool: None,
-                topics: Vec::new(),
-            }
+            Self::of(broker, shard, &now, &grown, elapsed_ms)
         };
         after.shards.iter().map(|counters| of(counters.shard)).collect()
     }

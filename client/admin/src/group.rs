@@ -351,13 +351,9 @@ impl Operation for RemoveMember {
         match session.admin.remove_group_member(group, member) {
             Ok(()) => Ok(Removed::of(group, member)),
             Err(error) if error.code() == Some(ErrorCode::UnknownMember) => {
-                Err(ErrorKind::NotFound.error(
-                    format!("group {group} has no member {member}"),
-                    format!(
-                        "list the members with {command}",
-                        command = command!("corelog group describe {}", group)
-                    ),
-                ))
+                let describe = command!("corelog group describe {}", group);
+                let problem = format!("group {group} has no member {member}");
+                Err(ErrorKind::NotFound.error(problem, format!("list the members with {describe}")))
             }
             Err(error) => Err(error.into()),
         }

@@ -67,12 +67,10 @@ impl Name {
         if missed.is_empty() {
             return Ok(());
         }
+        let peek = command!("corelog queue peek {} --queue {}", topic, queue);
         Err(ErrorKind::NotFound.error(
             format!("queue {queue} of topic {topic} has no {state} job at {}", missed.join(", ")),
-            format!(
-                "see the jobs with {command}",
-                command = command!("corelog queue peek {} --queue {}", topic, queue)
-            ),
+            format!("see the jobs with {peek}"),
         ))
     }
 }

@@ -212,10 +212,8 @@ impl Operation for SetQuotas {
             && let Ok(users) = session.admin.list_users()
             && !users.iter().any(|user| user.name == name)
         {
-            session.warn(format!(
-                "user {name} does not exist yet: add it with {command}",
-                command = command!("corelog user add {}", name)
-            ));
+            let add = command!("corelog user add {}", name);
+            session.warn(format!("user {name} does not exist yet: add it with {add}"));
         }
         Ok(changed(session, &quotas, &reply))
     }

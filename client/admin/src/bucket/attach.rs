@@ -8,7 +8,7 @@ use corelog::bucket::{
 };
 use corelog::{Admin, CleanupPolicy, ErrorCode, TopicId, TopicInfo};
 
-use super::{Bucket, wait_for_claim};
+use super::{Bucket, Wait, wait_until};
 use crate::units::{Span, bytes, counted, millis};
 use crate::{Change, ErrorKind, Operation, Preview, Result, Session, input};
 
@@ -67,7 +67,11 @@ impl Operation for AttachBucket {
             ..BucketOperate::attach(&self.url)
         })?;
 
-        let status = wait_for_claim(session, version, self.wait)?;
+        let wait = Wait { work: "the claim of the bucket", version, time_max: self.wait };
+        let status = wait_until(session, wait, |status| {
+            let progress = "each broker tests whether it can write, read and delete there";
+            (status.state == BucketState::Attaching).then(|| progress.into())
+        })?;
         if status.state != BucketState::Owner {
             let message = format!("{} is not attached: {}", self.url, status.reason);
             return Err(

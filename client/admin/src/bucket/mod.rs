@@ -239,18 +239,6 @@ fn apply(session: &Session, action: BucketAction) -> Result<Bucket> {
     Ok(Bucket::of(&status))
 }
 
-/// Waits until the cluster's attempt to claim the bucket has succeeded or failed.
-fn wait_for_claim(
-    session: &Session,
-    version: u64,
-    time_max: Option<Span>,
-) -> Result<BucketStatusReply> {
-    wait_until(session, Wait { work: "the claim of the bucket", version, time_max }, |status| {
-        let is_pending = status.state == BucketState::Attaching;
-        is_pending.then(|| "each broker tests whether it can write, read and delete there".into())
-    })
-}
-
 /// Work that an operator has requested.
 #[derive(Clone, Copy)]
 struct Wait {

@@ -67,12 +67,10 @@ impl DeleteTopic {
     fn preview_live(&self, session: &Session, info: &TopicInfo) -> Result<Preview> {
         let topic = &self.topic;
         if Topic::from(info).protected {
+            let unprotect = command!("corelog topic unprotect {}", topic);
             return Err(ErrorKind::Refused.error(
                 format!("topic {topic} is protected against deletion"),
-                format!(
-                    "remove the protection with {command}",
-                    command = command!("corelog topic unprotect {}", topic)
-                ),
+                format!("remove the protection with {unprotect}"),
             ));
         }
 
@@ -208,15 +206,11 @@ impl UndeleteTopic {
             let uses = session.admin.list_disk_quota_uses()?;
             let used = uses.iter().find(|used| used.topics == topics).map_or(0, |used| used.bytes);
             if bytes > 0 && used + bytes >= limit {
+                let size = units::bytes(bytes);
+                let set = command!("corelog quota set --topic {} --disk SIZE", topics);
                 return Err(ErrorKind::Refused.error(
-                    format!(
-                        "the topic has {}, which would fill the disk quota of {topics}",
-                        units::bytes(bytes)
-                    ),
-                    format!(
-                        "raise it with {command}, or choose another name with --as",
-                        command = command!("corelog quota set --topic {} --disk SIZE", topics)
-                    ),
+                    format!("the topic has {size}, which would fill the disk quota of {topics}"),
+                    format!("raise it with {set}, or choose another name with --as"),
                 ));
             }
         }
