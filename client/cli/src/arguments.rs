@@ -49,10 +49,8 @@ pub struct Arguments {
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Create, list, describe, alter, trim, copy and delete topics.
-    Topic {
-        #[command(subcommand)]
-        command: crate::topic::TopicCommand,
-    },
+    #[command(subcommand)]
+    Topic(crate::topic::TopicCommand),
     Produce(Produce),
     Consume(Consume),
     /// List, describe, reset and delete consumer groups, and show their lag.
@@ -60,23 +58,17 @@ pub enum Command {
     /// `list` shows a group's kind: incremental, share, or for Kafka's classic protocol its protocol type, as in
     /// classic:connect. `describe` also shows subscribed topics that do not exist, and the offset at which members keep
     /// failing. `lag` warns if the group is waiting for an open transaction.
-    Group {
-        #[command(subcommand)]
-        command: crate::group::GroupCommand,
-    },
+    #[command(subcommand)]
+    Group(crate::group::GroupCommand),
     /// Send, receive and acknowledge the jobs of work queues, and manage queues and their dead letters.
     ///
     /// Dead letters go to the topic TOPIC.dead by default, which the broker creates when it is first needed. Read them with
     /// `consume`.
-    Queue {
-        #[command(subcommand)]
-        command: crate::queue::QueueCommand,
-    },
+    #[command(subcommand)]
+    Queue(crate::queue::QueueCommand),
     /// List, describe and abort transactions.
-    Transaction {
-        #[command(subcommand)]
-        command: crate::transaction::TransactionCommand,
-    },
+    #[command(subcommand)]
+    Transaction(crate::transaction::TransactionCommand),
     Status(Status),
     Top(crate::top::Top),
     WhySlow(crate::why_slow::WhySlow),
@@ -91,23 +83,17 @@ pub enum Command {
     /// A command that moves leaders or replicas returns when the change is complete, or has made no progress for
     /// --patience. Meanwhile, it shows the remaining bytes and time on stderr. A change that would leave a lane without a
     /// possible leader is rejected, and the error names the lane.
-    Cluster {
-        #[command(subcommand)]
-        command: ClusterCommand,
-    },
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
     /// Manage tiered storage, which keeps old records and restore points in S3 or in a directory.
     ///
     /// `attach`, `checkpoint` and `verify` wait until the cluster has finished the work, and exit with 3 if --wait expires
     /// first. `verify` exits with 1 if damage remains that it cannot repair.
-    Bucket {
-        #[command(subcommand)]
-        command: crate::bucket::BucketCommand,
-    },
+    #[command(subcommand)]
+    Bucket(crate::bucket::BucketCommand),
     /// Add, list and delete the users of a secured cluster, and change their passwords.
-    User {
-        #[command(subcommand)]
-        command: crate::access::UserCommand,
-    },
+    #[command(subcommand)]
+    User(crate::access::UserCommand),
     /// Grant permissions to a user or a role.
     Grant(crate::access::Change),
     /// Revoke permissions given by `grant` or `user add`. This also applies to open connections.
@@ -119,20 +105,14 @@ pub enum Command {
     ///
     /// Three roles are built in: admin may do everything, monitor may describe everything, and operator may also run
     /// cluster operations.
-    Role {
-        #[command(subcommand)]
-        command: crate::access::RoleCommand,
-    },
+    #[command(subcommand)]
+    Role(crate::access::RoleCommand),
     /// List the ACL rules that allow and deny requests, and explain their decisions.
-    Acl {
-        #[command(subcommand)]
-        command: crate::access::AclCommand,
-    },
+    #[command(subcommand)]
+    Acl(crate::access::AclCommand),
     /// Limit the load of users and client ids, and the disk space of topics.
-    Quota {
-        #[command(subcommand)]
-        command: crate::access::QuotaCommand,
-    },
+    #[command(subcommand)]
+    Quota(crate::access::QuotaCommand),
     Audit(crate::audit::Audit),
     /// Print the completion script for a shell.
     ///

@@ -127,7 +127,7 @@ impl Cluster<'_> {
     fn carry_out(&self, operation: &Operation, patience: Duration) -> Result<ClusterStatusReply> {
         let mut meter = progress::Meter::new(self.output);
         let after = self.admin.carry_out(operation, patience, |status, standing| {
-            meter.show(operation, standing, status)
+            meter.show(std::slice::from_ref(operation), standing, status)
         });
         Ok(after?)
     }

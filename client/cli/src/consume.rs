@@ -7,7 +7,9 @@ mod span;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use corelog::{Client, ConsumeError, Consumer, ConsumerConfig, Error, FetchedBatch, Position};
+use corelog::{
+    Admin, Client, ConsumeError, Consumer, ConsumerConfig, Error, FetchedBatch, Position,
+};
 use corelog_admin::place::Place;
 use corelog_admin::transaction::held_back_warning;
 use format::Printer;
@@ -30,14 +32,14 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<
         return member::run(context, output, command, group);
     }
     let client = context.connect_with(|builder| builder.delivery_timeout(context.timeout))?;
-    let partitions = selected_partitions(context, &client, command)?;
-    let mut spans = Spans::find(context, &client, command, &partitions)?;
+    let admin = context.admin(&client);
+    let partitions = selected_partitions(&admin, command)?;
+    let mut spans = Spans::find(&admin, command, &partitions)?;
     if let Some(warning) = held_back_warning(&spans.held_back) {
         output.warn(warning);
     }
-    let (rack, isolation) = (command.rack.clone(), command.isolation());
-    let mut config = ConsumerConfig::default().isolation(isolation);
-    config.rack = rack;
+    let mut config = ConsumerConfig::default().isolation(command.isolation());
+    config.rack = command.rack.clone();
     let mut consumer = client.consumer_with(config);
     read(&mut consumer, command, spans.open());
     let printer = Printer::new(output.json, command);
@@ -45,10 +47,10 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<
     let mut left = command.count.unwrap_or(u64::MAX);
     let mut progress_at = Instant::now();
     let mut partial_reads = 0;
-    let mut new_partitions = NewPartitions::new(context, &partitions);
+    let mut new_partitions = NewPartitions::new(&client, &partitions);
     while left > 0 && !spans.is_done() {
         if command.follow && command.partitions.is_empty() {
-            new_partitions.look(&client, &mut consumer, command, &mut spans);
+            new_partitions.look(&mut consumer, command, &mut spans);
         }
         let polled = match consumer.poll(POLL_INTERVAL) {
             Err(outage) if command.follow && matches!(outage.error, Error::Unreachable(_)) => {
@@ -59,7 +61,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<
         };
         let Some(batch) = polled? else {
             output.flush()?;
-            spans.check_end_time(context, &client, command)?;
+            spans.check_end_time(&admin)?;
             drop_done(&mut consumer, command, &mut spans);
             let partial_reads_before =
                 std::mem::replace(&mut partial_reads, client.counters().partial_reads);
@@ -91,40 +93,30 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<
 
 /// Finds partitions that are added while the topic is followed.
 struct NewPartitions {
-    /// Context with a short timeout, since no partition is read during a check.
-    context: Context,
+    /// Has a short timeout, since no partition is read during a check.
+    admin: Admin,
     looked_at: Instant,
     known: BTreeSet<u32>,
 }
 
 impl NewPartitions {
-    fn new(context: &Context, partitions: &[u32]) -> Self {
-        let context = Context {
-            timeout: PARTITION_CHECK_TIME_MAX,
-            delivery_timeout: None,
-            ..context.clone()
-        };
-        Self { context, looked_at: Instant::now(), known: partitions.iter().copied().collect() }
+    fn new(client: &Client, partitions: &[u32]) -> Self {
+        let admin = client.admin().timeout(PARTITION_CHECK_TIME_MAX);
+        Self { admin, looked_at: Instant::now(), known: partitions.iter().copied().collect() }
     }
 
     /// Reads new partitions from their beginning.
-    fn look(
-        &mut self,
-        client: &Client,
-        consumer: &mut Consumer,
-        command: &Consume,
-        spans: &mut Spans,
-    ) {
+    fn look(&mut self, consumer: &mut Consumer, command: &Consume, spans: &mut Spans<'_>) {
         if self.looked_at.elapsed() < PARTITION_CHECK_INTERVAL {
             return;
         }
         let begun = Instant::now();
-        let topic = self.context.admin(client).describe_topic(&command.topic);
+        let topic = self.admin.describe_topic(&command.topic);
         // Partitions that cannot be resolved now are tried again later.
         for partition in topic.map_or(0..0, |topic| 0..topic.settings.partitions) {
             if begun.elapsed() < PARTITION_CHECK_TIME_MAX
                 && !self.known.contains(&partition)
-                && spans.add(&self.context, client, command, Place::Beginning, &[partition]).is_ok()
+                && spans.add(&self.admin, Place::Beginning, &[partition]).is_ok()
             {
                 self.known.insert(partition);
                 read(consumer, command, spans.open().filter(|(open, _)| *open == partition));
@@ -156,9 +148,9 @@ fn read(consumer: &mut Consumer, command: &Consume, places: impl Iterator<Item =
 }
 
 /// Partitions to read, checked against the topic.
-fn selected_partitions(context: &Context, client: &Client, command: &Consume) -> Result<Vec<u32>> {
+fn selected_partitions(admin: &Admin, command: &Consume) -> Result<Vec<u32>> {
     let topic = &command.topic;
-    let info = context.admin(client).describe_topic(topic).map_err(of_topic(topic))?;
+    let info = admin.describe_topic(topic).map_err(of_topic(topic))?;
     let all = info.settings.partitions;
     if command.partitions.is_empty() {
         return Ok((0..all).collect());
@@ -175,13 +167,13 @@ fn selected_partitions(context: &Context, client: &Client, command: &Consume) ->
     }
 }
 
-fn drop_done(consumer: &mut Consumer, command: &Consume, spans: &mut Spans) {
+fn drop_done(consumer: &mut Consumer, command: &Consume, spans: &mut Spans<'_>) {
     for partition in spans.take_done() {
         consumer.unassign(&command.topic, partition);
     }
 }
 
-fn stalled(command: &Consume, spans: &Spans) -> Failure {
+fn stalled(command: &Consume, spans: &Spans<'_>) -> Failure {
     let (partition, next, end) = spans.first_open().unwrap_or_default();
     let what = format!(
         "topic {}, partition {partition}: no data at offset {next}, although the end is {end}",

@@ -187,12 +187,9 @@ impl From<Error> for Failure {
                 ));
             }
             Error::UnknownPartition { topic, partition } => {
-                return Self::new(exit, format!("topic {topic} has no partition {partition}")).fix(
-                    format!(
-                        "see its partitions with {command}",
-                        command = command!("corelog topic describe {}", topic)
-                    ),
-                );
+                let describe = command!("corelog topic describe {}", topic);
+                return Self::new(exit, format!("topic {topic} has no partition {partition}"))
+                    .fix(format!("see its partitions with {describe}"));
             }
             Error::FailedPrecondition(reason) => failure.what = format!("not done: {reason}"),
             Error::NoPlan(reason) => failure.what = format!("not done: {reason}"),
@@ -317,21 +314,16 @@ fn fix_of(error: &Error) -> Option<&'static str> {
 pub fn of_topic(topic: &str) -> impl Fn(Error) -> Failure {
     move |error| {
         if error.code() == Some(ErrorCode::TopicExists) {
-            return Failure::new(Exit::Exists, format!("topic {topic} already exists")).fix(
-                format!(
-                    "change it with {command}, or create with --if-missing",
-                    command = command!("corelog topic alter {}", topic)
-                ),
-            );
+            let alter = command!("corelog topic alter {}", topic);
+            return Failure::new(Exit::Exists, format!("topic {topic} already exists"))
+                .fix(format!("change it with {alter}, or create with --if-missing"));
         }
 
         let names_topic = matches!(error, Error::UnknownTopic(_) | Error::UnknownPartition { .. });
         let mut failure = Failure::from(error);
         if failure.exit == Exit::Unknown {
-            failure = failure.fix(format!(
-                "see the current state with {command}",
-                command = command!("corelog topic describe {}", topic)
-            ));
+            let describe = command!("corelog topic describe {}", topic);
+            failure = failure.fix(format!("see the current state with {describe}"));
         }
         if names_topic || failure.denial.is_some() {
             failure

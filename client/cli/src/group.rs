@@ -77,11 +77,9 @@ fn pruned_text(topic: Option<&str>, result: &Pruned) -> String {
 fn description_text(description: &GroupDescription) -> String {
     let GroupDescription { group, state, epoch, kind, protocol, members, .. } = description;
     if kind == "share" {
+        let describe = command!("corelog queue describe TOPIC --queue {}", group);
         return lines([
-            format!(
-                "group {group} is a share group: see its jobs with {command}",
-                command = command!("corelog queue describe TOPIC --queue {}", group)
-            ),
+            format!("group {group} is a share group: see its jobs with {describe}"),
             table_of("member client_id host rack topics", members),
         ]);
     }

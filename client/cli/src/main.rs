@@ -80,9 +80,7 @@ fn run(arguments: Arguments) -> Result<()> {
         Command::Top(_) => false,
         // The diagnosis queries the cluster status, and an application's user usually lacks the permission for that.
         // Skip the diagnosis if a profile is in use, or the audit log would record a denial for every slow command.
-        Command::Produce(_) | Command::Consume(_) | Command::Queue { .. } => {
-            context.profile.is_none()
-        }
+        Command::Produce(_) | Command::Consume(_) | Command::Queue(_) => context.profile.is_none(),
         _ => true,
     };
     if is_diagnosed {
@@ -97,27 +95,27 @@ fn run(arguments: Arguments) -> Result<()> {
 fn dispatch(context: &Context, output: &mut Output, command: Command) -> Result<()> {
     let runner = Runner { context, output };
     match command {
-        Command::Topic { command } => topic::run(runner, &command)?,
+        Command::Topic(command) => topic::run(runner, &command)?,
         Command::Produce(command) => produce::run(context, output, &command)
             .map_err(|failure| failure.needing(Operation::Write))?,
         Command::Consume(command) => consume::run(context, output, &command)
             .map_err(|failure| failure.needing(Operation::Read))?,
-        Command::Group { command } => group::run(runner, &command)?,
-        Command::Queue { command } => queue::run(context, output, command)?,
-        Command::Transaction { command } => transaction::run(runner, &command)?,
+        Command::Group(command) => group::run(runner, &command)?,
+        Command::Queue(command) => queue::run(context, output, command)?,
+        Command::Transaction(command) => transaction::run(runner, &command)?,
         Command::Status(command) => status::run(context, output, &command)?,
         Command::Top(command) => top::run(context, output, &command)?,
         Command::Clients(command) => clients::run(runner, &command)?,
         Command::WhySlow(command) => why_slow::run(context, output, &command)?,
         Command::Cleaner { action } => space::cleaner(context, output, action)?,
-        Command::Cluster { command } => cluster::run(context, output, command)?,
-        Command::Bucket { command } => bucket::run(runner, &command)?,
-        Command::User { command } => access::user(context, output, command)?,
+        Command::Cluster(command) => cluster::run(context, output, command)?,
+        Command::Bucket(command) => bucket::run(runner, &command)?,
+        Command::User(command) => access::user(context, output, command)?,
         Command::Grant(change) => access::grant(context, output, &change)?,
         Command::Revoke(change) => access::revoke(context, output, &change)?,
-        Command::Role { command } => access::role(context, output, &command)?,
-        Command::Acl { command } => access::acl(runner, command)?,
-        Command::Quota { command } => access::quota(context, output, command)?,
+        Command::Role(command) => access::role(context, output, &command)?,
+        Command::Acl(command) => access::acl(runner, command)?,
+        Command::Quota(command) => access::quota(context, output, command)?,
         Command::Audit(command) => audit::run(context, output, &command)?,
         Command::Completion { shell } => {
             let mut script = Vec::new();

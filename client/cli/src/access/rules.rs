@@ -150,10 +150,8 @@ pub fn warn_of_missing_users<'a>(
     let mut missing: Vec<_> = principals.into_iter().filter_map(Principal::user_name).collect();
     missing.dedup();
     for name in missing.into_iter().filter(|name| !users.iter().any(|user| user.name == *name)) {
-        output.warn(format!(
-            "user {name} does not exist yet: add it with {command}",
-            command = command!("corelog user add {}", name)
-        ));
+        let add = command!("corelog user add {}", name);
+        output.warn(format!("user {name} does not exist yet: add it with {add}"));
     }
 }
 

@@ -20,7 +20,7 @@ use super::rules::Entries;
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result};
 use crate::operation::Runner;
-use crate::output::{Output, table};
+use crate::output::{Output, row, table};
 
 const PASSWORD_RANDOM_BYTES: usize = 24;
 
@@ -73,11 +73,9 @@ pub fn run(context: &Context, output: &mut Output, command: UserCommand) -> Resu
             set_password(context, output, &name, &file, |admin, password| {
                 admin.create_user(&name, password, &entries.additions())
             })?;
+            let grant = command!("corelog grant {}", name);
             output.progress().say(match entries.is_empty() {
-                true => format!(
-                    "added user {name}, without rights: give it some with {command}",
-                    command = command!("corelog grant {}", name)
-                ),
+                true => format!("added user {name}, without rights: give it some with {grant}"),
                 false => format!("added user {name}"),
             });
             Ok(())
@@ -120,10 +118,9 @@ fn set_password(
     let text = ClientFile::prepare(context, &admin, options, output)?.text(name, &password);
     output.make_private();
 
-    let get_another = format!(
-        "if `corelog user list` shows the user, get a password with {command}",
-        command = command!("corelog user rotate {}", name)
-    );
+    let rotate = command!("corelog user rotate {}", name);
+    let get_another =
+        format!("if `corelog user list` shows the user, get a password with {rotate}");
     let reply = change(&admin, password.expose_secret()).map_err(|error| {
         let failure = failure(name, error);
         if failure.exit == Exit::Unknown { failure.fix(&get_another) } else { failure }
@@ -174,12 +171,8 @@ fn list_text(users: &[User]) -> String {
     let rows = users.iter().map(|user| {
         let old_until =
             user.old_password_until_ms.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-        vec![
-            user.name.clone(),
-            user.roles.join(", "),
-            user.mechanisms.join(", "),
-            old_until.map_or("-".into(), |time| format!("{time:.0}")),
-        ]
+        let old_until = old_until.map_or("-".into(), |time| format!("{time:.0}"));
+        row![user.name, user.roles.join(", "), user.mechanisms.join(", "), old_until]
     });
     let columns = ["USER", "ROLES", "MECHANISMS", "OLD PASSWORD UNTIL"];
     table(&columns, rows)

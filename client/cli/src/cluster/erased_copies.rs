@@ -47,10 +47,9 @@ pub fn require_no_copies(
 
 pub fn copies_in(topic: &str) -> Failure {
     let problem = format!("topic {topic} would keep copies of the erased records, as dead letters");
-    Failure::new(Exit::Refused, problem).fix(format!(
-        "save what you still need from it, and erase it first, with {command}",
-        command = command!("corelog topic delete {} --erase", topic)
-    ))
+    let erase = command!("corelog topic delete {} --erase", topic);
+    Failure::new(Exit::Refused, problem)
+        .fix(format!("save what you still need from it, and erase it first, with {erase}"))
 }
 
 fn origin_of(record: &ConsumedRecord) -> Option<Origin<'_>> {

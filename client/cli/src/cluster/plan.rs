@@ -192,7 +192,7 @@ impl Cluster<'_> {
                 out.say(format!("{} ({left} left)", step_text(step, now.status)));
             }
             if matches!(now.standing, Standing::InProgress { .. }) {
-                out.show_steps(now.steps, now.standing, now.status);
+                out.show(now.steps, now.standing, now.status);
             }
         };
         let after = self.admin.carry_out_plan(plan, how.patience, on_progress)?;

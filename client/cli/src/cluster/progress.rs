@@ -34,22 +34,8 @@ impl Meter {
         self.out.say(line);
     }
 
-    pub fn show(
-        &mut self,
-        operation: &Operation,
-        standing: &Standing,
-        status: &ClusterStatusReply,
-    ) {
-        self.show_steps(std::slice::from_ref(operation), standing, status);
-    }
-
     /// Shows the first of these steps, together with the figures for all steps.
-    pub fn show_steps(
-        &mut self,
-        steps: &[Operation],
-        standing: &Standing,
-        status: &ClusterStatusReply,
-    ) {
+    pub fn show(&mut self, steps: &[Operation], standing: &Standing, status: &ClusterStatusReply) {
         let Some(step) = steps.first() else { return };
         let (text, now) = (describe(step, standing, status), Instant::now());
         let left: u64 = steps.iter().map(|step| bytes_left(step, status)).sum();

@@ -122,10 +122,8 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &st
         }
     }
     consumer.close_within(context.close_timeout()).wait().map_err(|error| {
-        failure(error).fix(format!(
-            "the last records may be printed again; see {command}",
-            command = command!("corelog group lag {}", group)
-        ))
+        let lag = command!("corelog group lag {}", group);
+        failure(error).fix(format!("the last records may be printed again; see {lag}"))
     })
 }
 

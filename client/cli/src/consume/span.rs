@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use corelog::{Client, ConsumeError, Error, FetchedBatch, Offset, PartitionOffsets, Position};
+use corelog::{Admin, ConsumeError, Error, FetchedBatch, Offset, PartitionOffsets, Position};
 use corelog_admin::place::{Place, wall_ms};
 use corelog_admin::transaction::HeldBack;
 
 use crate::arguments::Consume;
-use crate::context::Context;
 use crate::failure::{Result, of_topic};
 
-pub struct Spans {
+pub struct Spans<'a> {
+    command: &'a Consume,
     spans: BTreeMap<u32, Span>,
     /// Time at which to stop reading, in ms since the Unix epoch. Set only if that time was still in the future at
     /// startup.
@@ -36,37 +36,25 @@ impl Span {
     }
 }
 
-impl Spans {
+impl<'a> Spans<'a> {
     /// Resolves the positions of the command in each partition.
-    pub fn find(
-        context: &Context,
-        client: &Client,
-        command: &Consume,
-        partitions: &[u32],
-    ) -> Result<Self> {
+    pub fn find(admin: &Admin, command: &'a Consume, partitions: &[u32]) -> Result<Self> {
         let until_ms = match command.until {
             Some(Place::Time(ms)) if command.follow && ms > wall_ms() => Some(ms),
             _ => None,
         };
         let mut spans =
-            Self { spans: BTreeMap::new(), until_ms, done: Vec::new(), held_back: Vec::new() };
-        spans.add(context, client, command, command.from, partitions)?;
+            Self { command, spans: BTreeMap::new(), until_ms, done: vec![], held_back: vec![] };
+        spans.add(admin, command.from, partitions)?;
         Ok(spans)
     }
 
     /// Resolves the positions in additional partitions. Each partition is read starting at `from`, unless its range is
     /// empty.
-    pub fn add(
-        &mut self,
-        context: &Context,
-        client: &Client,
-        command: &Consume,
-        from: Place,
-        partitions: &[u32],
-    ) -> Result<()> {
+    pub fn add(&mut self, admin: &Admin, from: Place, partitions: &[u32]) -> Result<()> {
+        let command = self.command;
         let find = |place: Place| {
-            let found =
-                context.admin(client).offsets_of(&command.topic, partitions, place.position());
+            let found = admin.offsets_of(&command.topic, partitions, place.position());
             found.map_err(of_topic(&command.topic))
         };
         let starts = find(from)?;
@@ -79,11 +67,8 @@ impl Spans {
             let end_by_time = ends_by_time.get(index).map(|end| end.found);
             let span = span(command, partition, from, start, end_by_time)?;
             if let Some(stable_end) = span.held_back_at {
-                self.held_back.push(HeldBack {
-                    topic: command.topic.clone(),
-                    partition,
-                    stable_end,
-                });
+                let topic = command.topic.clone();
+                self.held_back.push(HeldBack { topic, partition, stable_end });
             }
             if span.is_open() {
                 self.spans.insert(partition, span);
@@ -133,17 +118,12 @@ impl Spans {
     }
 
     /// Resolves the end time to offsets, once that time has passed.
-    pub fn check_end_time(
-        &mut self,
-        context: &Context,
-        client: &Client,
-        command: &Consume,
-    ) -> Result<()> {
+    pub fn check_end_time(&mut self, admin: &Admin) -> Result<()> {
         let Some(until) = self.until_ms.filter(|&until| wall_ms() >= until) else { return Ok(()) };
+        let topic = &self.command.topic;
         for (&partition, span) in &mut self.spans {
-            let found =
-                context.admin(client).offsets(&command.topic, partition, Position::Time(until));
-            span.end = Some(found.map_err(of_topic(&command.topic))?.found.0);
+            let found = admin.offsets(topic, partition, Position::Time(until));
+            span.end = Some(found.map_err(of_topic(topic))?.found.0);
         }
         self.until_ms = None;
 

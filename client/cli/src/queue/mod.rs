@@ -326,12 +326,9 @@ pub fn of_queue(Name { topic, queue }: &Name) -> impl Fn(Error) -> Failure {
         let failure = Failure::from(error.clone()).about(format!("queue {queue} of topic {topic}"));
         match &error {
             Error::Refused(refusal) if refusal.code == ErrorCode::UnknownQueue => {
-                Failure::new(Exit::NotFound, format!("topic {topic} has no queue {queue}")).fix(
-                    format!(
-                        "create it with {command}",
-                        command = command!("corelog queue create {} --queue {}", topic, queue)
-                    ),
-                )
+                let create = command!("corelog queue create {} --queue {}", topic, queue);
+                Failure::new(Exit::NotFound, format!("topic {topic} has no queue {queue}"))
+                    .fix(format!("create it with {create}"))
             }
             Error::UnknownTopic(_) => failure.fix(format!(
                 "create it with {command}, or list the topics with `corelog topic list`",

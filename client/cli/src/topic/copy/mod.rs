@@ -135,7 +135,8 @@ pub fn run(Runner { context, output }: Runner<'_>, command: &CopyTopic) -> Resul
         Side { session: &session, info: create_target(&session.admin, name, &source.info)? };
 
     let mut partitions = plan_partitions(&source.info, bounds, &readers);
-    let mut transfer = Transfer::new(&source, &target, command.accept_loss, output.progress());
+    let (skips_lost, progress) = (command.accept_loss, output.progress());
+    let mut transfer = Transfer { source: &source, target: &target, skips_lost, progress };
     let records_found = transfer.pass_earlier_copy(&mut partitions)?;
     let records = transfer.copy(&mut partitions)?;
 
@@ -153,8 +154,8 @@ pub fn run(Runner { context, output }: Runner<'_>, command: &CopyTopic) -> Resul
         topic: name.into(),
         records,
         records_found,
-        finished_jobs_left_out: partitions.iter().map(PartitionCopy::left_out).sum(),
-        lost_offsets: partitions.iter().map(PartitionCopy::lost).sum(),
+        finished_jobs_left_out: partitions.iter().map(|copy| copy.left_out).sum(),
+        lost_offsets: partitions.iter().map(|copy| copy.lost).sum(),
         groups: readers.groups.into_keys().collect(),
         group_offsets_skipped: skipped,
         queues: readers.queues.into_iter().map(|queue| queue.name).collect(),

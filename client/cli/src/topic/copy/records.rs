@@ -33,9 +33,9 @@ pub struct PartitionCopy {
     count: u64,
     /// The target offset of the first record. It is above 0 if the target begins with an offset jump.
     first: Offset,
-    left_out: u64,
+    pub left_out: u64,
     /// Number of offsets that were skipped because the source cannot read them.
-    lost: u64,
+    pub lost: u64,
     /// `marks` lists the source offsets that must be translated into target offsets, in ascending order. `translations`
     /// holds the results for the marks that the copy has already reached.
     marks: Vec<Offset>,
@@ -95,14 +95,6 @@ impl PartitionCopy {
         let position = self.marks.partition_point(|known| *known < mark);
         self.translations.get(position).copied().unwrap_or(self.first.advance(self.count))
     }
-
-    pub fn left_out(&self) -> u64 {
-        self.left_out
-    }
-
-    pub fn lost(&self) -> u64 {
-        self.lost
-    }
 }
 
 /// A source record, with its position in the target.
@@ -113,22 +105,13 @@ struct Placed<'a> {
 }
 
 pub struct Transfer<'a> {
-    source: &'a Side<'a>,
-    target: &'a Side<'a>,
-    skips_lost: bool,
-    progress: Progress,
+    pub source: &'a Side<'a>,
+    pub target: &'a Side<'a>,
+    pub skips_lost: bool,
+    pub progress: Progress,
 }
 
-impl<'a> Transfer<'a> {
-    pub fn new(
-        source: &'a Side<'a>,
-        target: &'a Side<'a>,
-        skips_lost: bool,
-        progress: Progress,
-    ) -> Self {
-        Self { source, target, skips_lost, progress }
-    }
-
+impl Transfer<'_> {
     /// Skips as many records as the target already has, and returns their number. Writes nothing.
     ///
     /// # Errors
@@ -374,7 +357,7 @@ mod tests {
             [10, 12, 13, 14, 15, 16].map(|offset| copy.pass(Offset(offset)).map(|target| target.0));
         assert_eq!(targets, [Some(0), Some(1), None, Some(2), Some(3), None]);
         assert_eq!(marks.map(|mark| copy.translate(mark).0), [0, 1, 2, 3, 4]);
-        assert_eq!(copy.left_out(), 2);
+        assert_eq!(copy.left_out, 2);
     }
 
     #[test]
@@ -386,6 +369,6 @@ mod tests {
 
         copy.pass_lost(Offset(20));
         assert!(copy.rest.is_empty());
-        assert_eq!((copy.lost(), copy.translate(Offset(3))), (8, Offset(1)));
+        assert_eq!((copy.lost, copy.translate(Offset(3))), (8, Offset(1)));
     }
 }
