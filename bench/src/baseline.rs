@@ -50,7 +50,7 @@ pub fn report(arguments: &Arguments, folder: &Path) -> Result<()> {
     for shape in &Shape::ALL {
         for mode in [Mode::Memory, Mode::Unflushed, Mode::Durable] {
             let work = &mut || run_loop(folder, mode, shape, &options);
-            measure(shape.name, mode.name(), work)?;
+            measure(shape.name, mode.into(), work)?;
         }
     }
     let conditions = all.stop();

@@ -17,7 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::process::{self, Resource, Rlimit, Signal};
-use rustix::thread::{CpuSet, sched_setaffinity, set_current_timer_slack};
+use rustix::thread::{CpuSet, set_current_timer_slack};
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
 /// Converts the result of a system call that returns 0 on success and -1 on failure.
@@ -32,14 +32,10 @@ pub fn pin_to(cpu: usize) -> io::Result<()> {
 
 /// Pins the calling thread to these cores. Threads and processes that it starts later inherit the affinity.
 pub fn pin_to_any(cpus: &[usize]) -> io::Result<()> {
-    let mut set = CpuSet::new();
-    for &cpu in cpus {
-        if cpu >= CpuSet::MAX_CPU {
-            return Err(io::Error::other(format!("cpu {cpu} does not fit in a cpu set")));
-        }
-        set.set(cpu);
+    if let Some(cpu) = cpus.iter().find(|cpu| **cpu >= CpuSet::MAX_CPU) {
+        return Err(io::Error::other(format!("cpu {cpu} does not fit in a cpu set")));
     }
-    Ok(sched_setaffinity(None, &set)?)
+    corelog_tuning::pin_thread(cpus)
 }
 
 /// Makes the calling thread's timers precise. By default they may fire 50 µs late.

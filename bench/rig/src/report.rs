@@ -85,15 +85,7 @@ pub fn megabytes(bytes: u64) -> String {
 
 /// Formats a number with thousands separators: `1,284,000`.
 pub fn thousands(number: f64) -> String {
-    let digits = format!("{:.0}", number.abs());
-    let mut text = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index) % 3 == 0 {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
+    format!("{:.0}", indicatif::HumanFloatCount(number.abs()))
 }
 
 /// Like [`thousands`], but a number below 10 keeps two significant digits: `0.0034`.

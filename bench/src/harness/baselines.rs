@@ -180,7 +180,7 @@ fn describe(shape: &Shape, mode: Mode, replicas: usize) -> String {
         1 => String::new(),
         _ => format!(" on a majority of {replicas} replicas"),
     };
-    format!("{pace} of {} B, one per batch, {}{quorum}", shape.record_bytes, mode.name())
+    format!("{pace} of {} B, one per batch, {mode}{quorum}", shape.record_bytes)
 }
 
 /// Returns pairs of quantile and latency, for a series of quantiles that approach 1.

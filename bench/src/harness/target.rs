@@ -104,35 +104,30 @@ impl Target {
         ensure!(
             !addresses.is_empty(),
             "the profile has no address for the driver {}: add --broker HOST:PORT",
-            self.driver.name()
+            self.driver
         );
         Ok(addresses.clone())
     }
 }
 
-#[derive(clap::ValueEnum, Clone, Copy, Debug, Default, PartialEq, Eq)]
+// `Display` gives the name that a result stores, which differs from the value of `--driver`.
+#[derive(clap::ValueEnum, Clone, Copy, Debug, Default, PartialEq, Eq, strum::Display)]
 pub enum Kind {
     #[default]
+    #[strum(to_string = "corelog")]
     Corelog,
     /// The Kafka protocol: any broker given with --broker, or otherwise Corelog's Kafka port
+    #[strum(to_string = "kafka protocol")]
     Kafka,
     /// NATS JetStream
+    #[strum(to_string = "nats jetstream")]
     Nats,
     /// Redis Streams
+    #[strum(to_string = "redis streams")]
     Redis,
 }
 
 impl Kind {
-    /// The name stored in a result.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Corelog => "corelog",
-            Self::Kafka => "kafka protocol",
-            Self::Nats => "nats jetstream",
-            Self::Redis => "redis streams",
-        }
-    }
-
     /// # Errors
     /// If this build does not include the driver.
     pub fn check(self) -> Result<()> {
@@ -266,7 +261,7 @@ impl Session {
         let interrupt = Interrupt::catch()?;
         let folder = place::temporary_folder(target.dir.as_deref())?;
         if matches!(target.driver, Kind::Nats | Kind::Redis) {
-            let driver = target.driver.name();
+            let driver = target.driver;
             let records = &scenario.records;
             ensure!(
                 !target.broker.is_empty(),

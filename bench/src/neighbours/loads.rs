@@ -96,7 +96,7 @@ pub struct Loads {
 /// How much service a load received.
 #[derive(Default)]
 pub struct Served {
-    requests: u64,
+    pub requests: u64,
     bytes: u64,
     /// Rejections and closed connections.
     failures: u64,
@@ -377,12 +377,6 @@ impl Application<'_> {
         state.served.first_failure.get_or_insert(text);
         drop(state);
         std::thread::sleep(BACKOFF);
-    }
-}
-
-impl Served {
-    pub fn requests(&self) -> u64 {
-        self.requests
     }
 }
 

@@ -116,12 +116,8 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
         let served = loads.during(load, || victim.work(length))?;
         println!("the load: {served}");
         // A load that the broker never serves would prove nothing.
-        judge.bounds.at_least(
-            &format!("{load}: served requests"),
-            served.requests() as f64,
-            1.0,
-            thousands,
-        );
+        let requests = served.requests as f64;
+        judge.bounds.at_least(&format!("{load}: served requests"), requests, 1.0, thousands);
         judge.add(&load.to_string(), &victim.finish(), &alone)?;
     }
 

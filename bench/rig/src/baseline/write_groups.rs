@@ -11,24 +11,17 @@ use super::ring::Order;
 use crate::load::wire::FRAME_BYTES_MAX;
 
 /// What the bare loop guarantees when it acknowledges a batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::IntoStaticStr)]
 pub enum Mode {
     /// The batch is in memory.
+    #[strum(to_string = "in memory")]
     Memory,
     /// The write is complete, but not fsynced.
+    #[strum(to_string = "O_DIRECT, no flush")]
     Unflushed,
     /// The write is complete, and so is an fsync that started after it.
+    #[strum(to_string = "durable")]
     Durable,
-}
-
-impl Mode {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Memory => "in memory",
-            Self::Unflushed => "O_DIRECT, no flush",
-            Self::Durable => "durable",
-        }
-    }
 }
 
 /// Size of one socket read. A read holds several frames of the largest load shape, and still fits in the L2 cache.

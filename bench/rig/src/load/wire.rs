@@ -73,7 +73,7 @@ pub fn read_control(source: &mut impl Read, expected: FrameKind) -> Result<Vec<u
     bytes.resize(header.frame_bytes(), 0);
     source.read_exact(&mut bytes[FRAME_HEADER_BYTES..])?;
     let control = header.control(&bytes)?;
-    ensure!(header.kind != FrameKind::Error, Refusal::from(&ErrorReply::decode(control)?));
+    ensure!(header.kind != FrameKind::Error, Refusal(ErrorReply::decode(control)?));
     ensure!(header.kind == expected, "{expected} expected, got {}", header.kind);
     Ok(control.to_vec())
 }
@@ -128,7 +128,7 @@ pub fn reply(bytes: &[u8]) -> Result<Option<(Ack, usize)>> {
     let Some(frame) = frame(bytes)? else { return Ok(None) };
     let level = match frame.kind {
         FrameKind::ProduceAck => ProduceAck::decode(frame.control)?.level,
-        FrameKind::Error => bail!(Refusal::from(&ErrorReply::decode(frame.control)?)),
+        FrameKind::Error => bail!(Refusal(ErrorReply::decode(frame.control)?)),
         kind => bail!("ack expected, got {kind}"),
     };
     Ok(Some((Ack { correlation: frame.correlation, level }, frame.bytes)))
@@ -136,21 +136,12 @@ pub fn reply(bytes: &[u8]) -> Result<Option<(Ack, usize)>> {
 
 /// An error that a broker has sent.
 #[derive(Debug, thiserror::Error)]
-#[error("the broker answered {code:?}: {message}")]
-struct Refusal {
-    code: ErrorCode,
-    message: String,
-}
-
-impl From<&ErrorReply> for Refusal {
-    fn from(reply: &ErrorReply) -> Self {
-        Self { code: reply.code, message: reply.message.clone() }
-    }
-}
+#[error("the broker answered {:?}: {}", .0.code, .0.message)]
+struct Refusal(ErrorReply);
 
 /// Whether the broker rejected a request because the broker is still starting.
 pub fn is_recovering(error: &anyhow::Error) -> bool {
-    error.downcast_ref().is_some_and(|refusal: &Refusal| refusal.code == ErrorCode::Recovering)
+    error.downcast_ref().is_some_and(|refusal: &Refusal| refusal.0.code == ErrorCode::Recovering)
 }
 
 /// The baseline server's reply to a hello.

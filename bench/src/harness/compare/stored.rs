@@ -110,7 +110,7 @@ fn blocks_of(Stored { outcome, samples }: &Stored) -> Blocks {
 /// Checks that the target has the same kind of brokers as the stored run. If this program cannot start those brokers,
 /// the user must specify them again.
 fn check_target(before: &Outcome, target: &Target) -> Result<()> {
-    let driver = target.driver.name();
+    let driver = target.driver.to_string();
     ensure!(
         before.about.name == driver,
         "the stored run measured {}, and this one would measure {driver}: choose it with --driver",

@@ -272,16 +272,15 @@ fn over_time(outcome: &Outcome) -> Chart {
     Chart {
         title: title.into(),
         note: "By the time at which a record was meant to be sent.".into(),
-        x: Axis::linear("seconds", last_second(outcome.complete_intervals()), |value| {
-            format!("{value}")
-        }),
+        x: seconds_axis(outcome),
         y: time_axis(&lines),
         lines,
     }
 }
 
-fn last_second(intervals: &[Interval]) -> f64 {
-    intervals.last().map_or(1.0, |interval| interval.at_seconds.max(0.5))
+fn seconds_axis(outcome: &Outcome) -> Axis {
+    let last = outcome.complete_intervals().last().map_or(1.0, |it| it.at_seconds.max(0.5));
+    Axis::linear("seconds", last, |value| format!("{value}"))
 }
 
 fn rates(outcome: &Outcome) -> Chart {
@@ -297,9 +296,7 @@ fn rates(outcome: &Outcome) -> Chart {
     Chart {
         title: "Throughput over time".into(),
         note: "Records that the schedule wanted sent, and acknowledged ones.".into(),
-        x: Axis::linear("seconds", last_second(outcome.complete_intervals()), |value| {
-            format!("{value}")
-        }),
+        x: seconds_axis(outcome),
         y: Axis::linear("per second", high, short_number),
         lines,
     }
@@ -378,21 +375,19 @@ fn baseline(outcome: &Outcome) -> String {
 }
 
 fn cores(outcome: &Outcome) -> String {
-    let mut html = String::new();
-    if !outcome.shards.is_empty() {
-        html += "<h2>The broker's cores</h2>";
-        let mut cores = Table::new("| records/s | MB/s | records per write group");
-        for shard in &outcome.shards {
-            cores.row([
-                shard.name.clone(),
-                thousands(shard.records_per_second),
-                with_two_digits(shard.megabytes_per_second),
-                format!("{:.1}", shard.records_per_commit),
-            ]);
-        }
-        html += &table(&cores);
+    if outcome.shards.is_empty() {
+        return String::new();
     }
-    html
+    let mut cores = Table::new("| records/s | MB/s | records per write group");
+    for shard in &outcome.shards {
+        cores.row([
+            shard.name.clone(),
+            thousands(shard.records_per_second),
+            with_two_digits(shard.megabytes_per_second),
+            format!("{:.1}", shard.records_per_commit),
+        ]);
+    }
+    format!("<h2>The broker's cores</h2>{}", table(&cores))
 }
 
 /// Adds a paragraph for each sentence.
