@@ -103,10 +103,8 @@ fn ask(address: &str) -> Result<String> {
         .output()
         .map_err(Error::file("run", &program))?;
     if !output.status.success() {
-        return Err(Error::Cluster(format!(
-            "{command} has failed",
-            command = command!("corelog top --broker {}", address)
-        )));
+        let top = command!("corelog top --broker {}", address);
+        return Err(Error::Cluster(format!("{top} has failed")));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

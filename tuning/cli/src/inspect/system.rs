@@ -145,22 +145,12 @@ fn memory(facts: &mut Facts, host: &Host, measured: Option<&Processor>) {
             "sysctl -w vm.nr_hugepages=0  # unless another program needs them",
         );
     let is_numa = host.topology.count(|core| core.node) > 1;
-    for (id, name, why) in [
-        (
-            "numa.balancing",
-            "kernel.numa_balancing",
-            "The kernel causes page faults to find remote pages. Pinned shards have none.",
-        ),
-        (
-            "numa.zone_reclaim",
-            "vm.zone_reclaim_mode",
-            "An allocation stalls to free local memory although another node has some.",
-        ),
-    ] {
-        facts.add(id, sysctl(name)).why(why).flag(
-            is_numa && sysctl(name) > Some(0),
-            Advice,
-            format!("sysctl -w {name}=0"),
-        );
-    }
+    let mut off_with_numa = |id: &'static str, name: &'static str, why: &'static str| {
+        let is_bad = is_numa && sysctl(name) > Some(0);
+        facts.add(id, sysctl(name)).why(why).flag(is_bad, Advice, format!("sysctl -w {name}=0"));
+    };
+    let why = "The kernel causes page faults to find remote pages. Pinned shards have none.";
+    off_with_numa("numa.balancing", "kernel.numa_balancing", why);
+    let why = "An allocation stalls to free local memory although another node has some.";
+    off_with_numa("numa.zone_reclaim", "vm.zone_reclaim_mode", why);
 }

@@ -203,38 +203,23 @@ impl Planner<'_> {
     fn write_sysctls(&self, document: &mut Document) {
         document.section("host.sysctl");
         let current = |name| self.inputs.host.tree.number::<u32>(&sysctl_path(name));
-        let is_numa = self.inputs.host.topology.count(|core| core.node) > 1;
-        let backlog = current("net.core.somaxconn").unwrap_or(0).max(4096);
-        for (applies, name, value, reason) in [
-            (
-                self.inputs.host.meminfo("SwapTotal") > Some(0),
-                "vm.swappiness",
-                1,
-                "The host has swap, and one swapped page stops a whole shard.",
-            ),
-            (
-                is_numa,
-                "kernel.numa_balancing",
-                0,
-                "Pinned shards have local memory, so balancing only adds page faults.",
-            ),
-            (
-                is_numa,
-                "vm.zone_reclaim_mode",
-                0,
-                "Remote memory is cheaper than a stall to free local memory.",
-            ),
-            (true, "net.core.somaxconn", backlog, "After a failover all clients connect at once."),
-            (
-                true,
-                "net.ipv4.tcp_slow_start_after_idle",
-                0,
-                "A large batch after a pause then needs no extra round trips.",
-            ),
-        ] {
-            if applies && current(name).is_some() {
+        let mut set = |name: &'static str, value: u32, reason: &str| {
+            if current(name).is_some() {
                 document.set(&format!("{name:?}"), value, reason);
             }
+        };
+        if self.inputs.host.meminfo("SwapTotal") > Some(0) {
+            set("vm.swappiness", 1, "The host has swap, and one swapped page stops a whole shard.");
         }
+        if self.inputs.host.topology.count(|core| core.node) > 1 {
+            let reason = "Pinned shards have local memory, so balancing only adds page faults.";
+            set("kernel.numa_balancing", 0, reason);
+            let reason = "Remote memory is cheaper than a stall to free local memory.";
+            set("vm.zone_reclaim_mode", 0, reason);
+        }
+        let backlog = current("net.core.somaxconn").unwrap_or(0).max(4096);
+        set("net.core.somaxconn", backlog, "After a failover all clients connect at once.");
+        let reason = "A large batch after a pause then needs no extra round trips.";
+        set("net.ipv4.tcp_slow_start_after_idle", 0, reason);
     }
 }
