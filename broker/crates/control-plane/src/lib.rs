@@ -9,6 +9,7 @@
 //!   `rejoin` brings back a broker that has lost its metadata.
 //! - `rollout` waits until all brokers have applied a change to users or ACL rules.
 //! - `healing` runs the healer, and `bucket` takes restore points.
+//! - [`degraded`] compares this broker's clock, bucket access and delays with the other brokers'.
 //! - `handler` connects the controller to clients and to lane 0's log, which stores the Raft group's records. `peers`
 //!   connects it to other brokers.
 //! - `steps` has what the controller does at startup, on each tick and at shutdown. `shard/src/state/controller.rs`
