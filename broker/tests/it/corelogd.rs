@@ -202,7 +202,9 @@ fn start_fails_with_unusable_directories_and_signals_stop_gracefully() {
         std::fs::write(&meta, &other).expect("written");
         let output = corelogd(&config).output().expect("it runs");
         let sentence = refusal(&output, FatalReason::UnsupportedFormat);
-        assert!(sentence.contains("start the version that wrote it"), "{sentence}");
+        let advice =
+            if format < 6 { "migrate-early-data" } else { "start the version that wrote it" };
+        assert!(sentence.contains(advice), "{sentence}");
         assert_eq!(output.status.code(), Some(71));
     }
 

@@ -102,7 +102,8 @@ fn ask(address: &str) -> Result<String> {
         .stderr(Stdio::inherit())
         .output()
         .map_err(Error::file("run", &program))?;
-    if !output.status.success() {
+    // If only some brokers are missing, the command fails but still prints the others.
+    if output.stdout.is_empty() {
         let top = command!("corelog top --broker {}", address);
         return Err(Error::Cluster(format!("{top} has failed")));
     }

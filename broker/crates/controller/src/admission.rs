@@ -86,7 +86,7 @@ impl AdmissionWait {
     pub const fn advice(self) -> &'static str {
         match self {
             Self::NoClusterVersion => {
-                "start all brokers, and run `corelog cluster upgrade`; or give this one a new number"
+                "start all brokers with this release, or give this one a new number"
             }
             Self::FormerRuns => "give this broker another number, or stop the other one",
             Self::NoMetadataQuorum => {

@@ -66,7 +66,7 @@ pub struct BrokerOptions {
     /// registers the resulting `naming`: see [`crate::State::naming_of`].
     pub has_default_naming: bool,
     pub listeners: Listeners,
-    /// The broker's pools, which occupy its last shards. Brokers register their pools from cluster version 4 on.
+    /// The broker's pools, which occupy its last shards.
     pub pools: Vec<Pool>,
 }
 

@@ -21,7 +21,7 @@
 //! other leader has changed a journal in the meantime. Any message may be lost or duplicated.
 //! `broker/testing/model/README.md` has the model.
 //!
-//! From cluster version 4 on, the controller also uses these messages to ask the lanes for their current roots.
+//! The controller also uses these messages to ask the lanes for their current roots.
 
 use corelog_base::codec::{self, DecodeError, fields, read_optional, variants, write_optional};
 use corelog_base::io::bucket::{BucketError, BucketErrorKind};

@@ -10,7 +10,7 @@ pub struct LaneProgress {
     pub epoch: Epoch,
     /// End of the leader's log.
     pub end: Lsn,
-    /// From release 0.6.0 on, the list includes the leader, whose own disk may be behind its log too.
+    /// The list includes the leader, whose own disk may be behind its log too.
     pub followers: Vec<FollowerProgress>,
 }
 

@@ -59,7 +59,7 @@ pub enum Signal {
     Delays(Delays),
     /// The sender is shutting down in an orderly way, so its absence is no failure.
     Stopping,
-    /// Has a format of its own on the wire.
+    /// Has a format of its own on the wire, so its tag below is never sent.
     Standing(Standing),
 }
 

@@ -196,7 +196,9 @@ struct Clocks {
 
 impl Clocks {
     fn compare(cx: &Cx<'_>, standings: impl Iterator<Item = Received>) -> Self {
-        let all = cx.view.state().brokers().count();
+        // A new or joining broker has no metadata yet, and its own clock must not count as a majority.
+        let registered = cx.view.state().brokers().count();
+        let all = if registered == 0 { 2 } else { registered };
         let mut clocks = Self { all, agreeing: 1, ahead: 0, behind: 0, lead_ms_min: 0 };
         for lead_ms in standings.map(|received| peer_lead_ms(cx, received)) {
             clocks.lead_ms_min = clocks.lead_ms_min.min(lead_ms);

@@ -275,12 +275,10 @@ fn read_assignor(fields: &mut Reader<'_>) -> Result<Option<Assignor>, DecodeErro
     }
 }
 
-/// Writes every field except the subject.
 fn write_subscription(out: &mut Writer, subscription: &Subscription) {
     out.put(subscription);
 }
 
-/// Reads every field except the subject.
 fn read_subscription(fields: &mut Reader<'_>) -> Result<Arc<Subscription>, DecodeError> {
     fields.get::<Subscription>().map(Arc::new)
 }

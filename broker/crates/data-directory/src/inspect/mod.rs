@@ -22,7 +22,7 @@ use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Offset, PartitionId, Positi
 use corelog_replica::VoteRecord;
 pub use export::{ExportedRecord, export};
 use lane::{Condition, Lane, LaneFiles, Segment, Usage};
-pub use version::{check_cluster_version, check_no_restore_point};
+pub use version::{check_no_restore_point, check_reserved_topic};
 
 use super::identity::{self, Identity};
 use super::offline::{OfflineDisk, Overlay};

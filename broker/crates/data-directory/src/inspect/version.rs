@@ -1,6 +1,4 @@
 //! Checks that need the metadata and must run before startup or recovery writes to the directories.
-//!
-//! Only the metadata records the cluster version, because `cluster upgrade` does not change the identity file.
 
 use std::path::PathBuf;
 
@@ -17,7 +15,7 @@ use crate::{ConfigError, StartError, recover};
 
 /// Checks the locked directories of one broker. Missing or unreadable metadata passes the check, because later steps
 /// report or repair that problem.
-pub fn check_cluster_version(paths: &[PathBuf]) -> Result<(), StartError> {
+pub fn check_reserved_topic(paths: &[PathBuf]) -> Result<(), StartError> {
     let Some((path, state)) = find_metadata(paths)? else { return Ok(()) };
 
     // Before transactions existed, a user's topic could have this name. Its records would be read as their state.

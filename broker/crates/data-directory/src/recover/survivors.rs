@@ -10,7 +10,7 @@ use corelog_protocol::ids::{BrokerId, ClusterId, Position};
 use super::survey::{LaneCopy, PartitionCopy, Survey};
 use super::{SURVEY_FILE, is_pending};
 use crate::identity::{self, DirectorySet, Identity, STANDALONE};
-use crate::inspect::{Inspection, check_cluster_version};
+use crate::inspect::{Inspection, check_reserved_topic};
 use crate::{ConfigError, StartError, directories, random_u128};
 
 /// Stopped brokers on this host. This value holds the locks on their directories. `Display` lists their topics.
@@ -116,7 +116,7 @@ impl Survivors {
 impl Survivor {
     fn read(paths: Vec<PathBuf>, accepts_lost_files: bool) -> Result<Self, StartError> {
         let inspection = Inspection::read(&paths)?;
-        check_cluster_version(&paths)?;
+        check_reserved_topic(&paths)?;
         let listed = directories::read_all(&paths)?;
         let no_metadata = || {
             let named: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();

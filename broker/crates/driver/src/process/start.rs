@@ -118,7 +118,7 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
     }
     let keyring = security::open_keyring(config)?;
     let (resources, warnings) = acquire(config)?;
-    inspect::check_cluster_version(&resources.directories)?;
+    inspect::check_reserved_topic(&resources.directories)?;
     if config.accepts_lost_files && !config.ignores_bucket {
         inspect::check_no_restore_point(&resources.directories)?;
     }

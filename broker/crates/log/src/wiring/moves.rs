@@ -133,8 +133,16 @@ impl Log {
             !pair.producer.is_evictable()
                 && time.saturating_sub(pair.latest().append_time) < retry_ms
         });
-        needed.count() <= self.producers.counts().remembered_max
-            && self.admit_producers(now, &Account::Unknown, pairs().count(), retry_ms)
+        if needed.count() > self.producers.counts().remembered_max {
+            return false;
+        }
+
+        // An earlier attempt of the move may have left some of the entries.
+        let owner = &Account::Unknown;
+        let new =
+            pairs().filter(|it| !self.producers.contains(it.partition, it.producer, owner)).count();
+        !self.producers.has_needed_entry(time, retry_ms)
+            || self.admit_producers(now, owner, new, retry_ms)
     }
 
     /// Appends another lane's [`Self::handover`]. Like a checkpoint, the entry is exempt from the size limit.

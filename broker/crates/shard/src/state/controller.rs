@@ -86,7 +86,7 @@ impl ShardState {
             None => {}
         }
         self.end_overdue_seal(cx);
-        if self.is_leading_metadata() {
+        if self.is_leading_metadata() && !cx.view.state().is_too_old() {
             self.supervise_lanes(cx);
             self.balance_leaders(cx);
             self.heal(cx);

@@ -51,11 +51,15 @@ impl Producers {
     /// The size limit for a leader that would like `wanted`. The table keeps its present limit if the lower one would
     /// evict an entry that a retry may still need. This replica has coped with that limit as a follower.
     pub(crate) fn count_max_for(&self, wanted: usize, time: i64) -> usize {
-        let cutoff = self.clock_at(time).saturating_sub(PRODUCER_RETRY_MS);
-        let is_needed =
-            |at: u32| self.slots[at].time > cutoff && !self.slots[at].pair.producer.is_evictable();
-        let evicts_needed = self.len() > wanted && self.by_age.oldest_first().any(is_needed);
+        let evicts_needed = self.len() > wanted && self.has_needed_entry(time, PRODUCER_RETRY_MS);
         if evicts_needed { self.count_max.max(wanted) } else { wanted }
+    }
+
+    /// Whether the eviction of some entry could let a retry within `retry_ms` be stored twice.
+    pub(crate) fn has_needed_entry(&self, time: i64, retry_ms: i64) -> bool {
+        let cutoff = self.clock_at(time).saturating_sub(retry_ms);
+        let mut entries = self.by_age.oldest_first().map(|at| &self.slots[at]);
+        entries.any(|entry| entry.time > cutoff && !entry.pair.producer.is_evictable())
     }
 
     /// Evicts from a full table, so that `writer` can add a new producer entry.

@@ -180,7 +180,7 @@ impl UploadHandler<'_> {
         let folder = image.folder(self.common.config.lane);
         let random = Random::new(self.common.new_nonce());
         let last = image.number();
-        // Choose the upload's number. Once all brokers support repairs, each generation has its own range of numbers.
+        // Choose the upload's number. Each generation has its own range of numbers.
         // The first upload of a generation jumps to that range, and the tiering state records which numbers were
         // skipped.
         let number = image.skipped.next_number(last, generation);

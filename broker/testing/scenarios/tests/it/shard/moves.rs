@@ -438,13 +438,13 @@ fn switch_is_refused_while_it_would_evict_a_producer_that_may_still_retry() {
         Scene::with(TopicSettings::unlimited(3), |config| config.log.segment_bytes = 64 << 10);
     let moving = scene.partitions[1];
     let staying = *scene.partitions.iter().find(|it| scene.lane_of(**it) == TARGET).unwrap();
-    scene.produce_batch(moving, &idempotent_batch(0, "moves")).unwrap();
-    let mut write_as = |id| {
-        let mut builder = builder_of(&["stays"]);
+    let mut write_as = |id, partition| {
+        let mut builder = builder_of(&["record"]);
         builder.set_producer(ProducerId(id), 0, 0);
-        scene.produce_batch(staying, builder.finish())
+        scene.produce_batch(partition, builder.finish())
     };
-    assert!((100..5_000).any(|id| write_as(id).is_err()), "the table is full");
+    (1..=8).for_each(|id| _ = write_as(id, moving).unwrap());
+    assert!((100..5_000).any(|id| write_as(id, staying).is_err()), "the table is full");
 
     let running = scene.start_move();
     scene.seal(running, 1);
