@@ -66,6 +66,11 @@ cpu_ticks() { awk '{ print $14 + $15 }' "/proc/$broker/stat"; }
 
 # A suspended volume holds all reads. A shard that spins meanwhile takes 400 ticks.
 check_idle_wait() {
+    sleep 5
+    before=$(cpu_ticks)
+    sleep 4
+    idle=$(($(cpu_ticks) - before))
+
     dmsetup suspend --nolockfs volume
     corelog consume orders --timeout 30s >/dev/null &
     consumer=$!
@@ -76,7 +81,7 @@ check_idle_wait() {
     kill -0 "$consumer" || fail "the consumer has not waited for the disk"
     dmsetup resume volume
     wait "$consumer" || fail "the consumer has failed after the pause"
-    echo "$stack: $((10 * ticks)) ms of CPU time in 4 s of waiting for a read"
+    echo "$stack: $((10 * ticks)) ms of CPU time in 4 s of waiting for a read, and $((10 * idle)) ms in 4 s of idling"
     [ "$ticks" -lt 100 ] || fail "the shard spins"
 }
 
