@@ -142,7 +142,8 @@ impl LoadOptions {
                 "the payload is UTF-16 text: save it as UTF-8, or send its bytes unchanged with a --size"
             );
             // Text in any single-byte encoding has lines, and a zero byte marks a binary file.
-            let lines = scenario.payload.split_inclusive(|byte| *byte == b'\n').count();
+            let lines_by = |end| scenario.payload.split_inclusive(|byte| *byte == end).count();
+            let lines = lines_by(if scenario.payload.contains(&b'\n') { b'\n' } else { b'\r' });
             let lines = if scenario.payload.contains(&0) { 1 } else { lines };
             scenario.records.bytes = (scenario.payload.len() / lines).max(HEAD_BYTES);
         }

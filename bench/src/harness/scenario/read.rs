@@ -38,10 +38,26 @@ pub fn read_with_pace(name: &str, has_pace: bool) -> Result<Scenario> {
 
 /// Parses a scenario. `open` returns the contents of a file that the scenario refers to.
 pub fn parse(text: &str, open: impl Fn(&str) -> Result<Vec<u8>>) -> Result<Scenario> {
-    let mut scenario: Scenario = toml::from_str(text)?;
+    // Only an error from the text itself has a line number.
+    let mut scenario: Scenario =
+        toml::from_str(text).or_else(|error| with_lowercase_kinds(text).ok_or(error))?;
     scenario.check()?;
     load_files(&mut scenario, open)?;
     Ok(scenario)
+}
+
+/// Parses a scenario, ignoring the letter case of the kinds of its schedule and its faults.
+fn with_lowercase_kinds(text: &str) -> Option<Scenario> {
+    let mut table: toml::Table = toml::from_str(text).ok()?;
+    let lower = |value: Option<&mut toml::Value>| {
+        if let Some(toml::Value::String(word)) = value {
+            *word = word.trim().to_lowercase();
+        }
+    };
+    lower(table.get_mut("schedule")?.get_mut("kind"));
+    let faults = table.get_mut("faults").and_then(toml::Value::as_array_mut);
+    faults.into_iter().flatten().for_each(|fault| lower(fault.get_mut("what")));
+    table.try_into().ok()
 }
 
 /// Loads a scenario's trace and payload.
@@ -102,6 +118,18 @@ mod tests {
         assert!(text.contains("per_secnd") || text.contains("per_second"), "{text}");
         let text = error("[schedule]\nkind = 'sometimes'\n");
         assert!(text.contains("sometimes") && text.contains("poisson"), "{text}");
+    }
+
+    #[test]
+    fn letter_case_of_a_kind_does_not_matter() {
+        let read = |kind, what| {
+            let text = format!(
+                "title = 't'\nseconds = 12\nschedule = {{ kind = '{kind}', per_second = 10 }}\n\
+                 faults = [{{ what = '{what}', at_seconds = 5, for_seconds = 3 }}]"
+            );
+            toml::to_string(&parse(&text, |_| unreachable!()).unwrap()).unwrap()
+        };
+        assert_eq!(read("CONSTANT", "Freeze"), read("constant", "freeze"));
     }
 
     #[test]

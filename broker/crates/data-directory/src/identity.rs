@@ -118,6 +118,8 @@ impl Stamp {
         // Prefer the birth time, because inode numbers are unreliable: some file systems renumber inodes on each mount,
         // and a fresh file system may give a copy the same number.
         let is_same = match (self.born_ns, actual.born_ns) {
+            // Releases before 0.4.0 stored no stamp, so their copies cannot be told from the original.
+            (0, _) if self.inode == 0 => true,
             (0, _) | (_, 0) => self.inode == actual.inode,
             (stored, actual) => stored == actual,
         };
@@ -374,6 +376,12 @@ mod tests {
         let origin = |inode, born_ns| STAMP.origin(Stamp { inode, born_ns });
         assert_eq!((origin(99, 13), origin(12, 99)), (Origin::Original, Origin::Copy));
         assert_eq!((origin(12, 0), origin(99, 0)), (Origin::Original, Origin::Copy));
+    }
+
+    #[test]
+    fn identity_without_a_stamp_is_no_copy() {
+        let block = SAMPLE.encode(Stamp { inode: 0, born_ns: 0 });
+        assert_eq!(Identity::decode(&block, STAMP), Ok(SAMPLE));
     }
 
     #[test]

@@ -112,9 +112,12 @@ fn read(key: &str, default: &Value, text: &str) -> Result<Value, String> {
             sizes::parse(text).ok_or_else(|| sizes::ADVICE.to_owned())
         }
         Value::Integer(_) => integer(text),
-        Value::Boolean(_) => {
-            text.trim().parse().map(Value::Boolean).map_err(|_| "write true or false".to_owned())
-        }
+        Value::Boolean(_) => text
+            .trim()
+            .to_lowercase()
+            .parse()
+            .map(Value::Boolean)
+            .map_err(|_| "write true or false".to_owned()),
         Value::Array(_) if key == "pools" && !text.is_empty() => {
             let table = format!("{key} = {text}").parse::<Table>().ok();
             let advice = r#"write a list as in the file, like [{ name = "fast", shards = 1 }]"#;

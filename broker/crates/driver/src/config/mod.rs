@@ -290,6 +290,7 @@ impl Config {
         layout::overlay(&mut table, &known, layout)?;
         environment::overlay(&mut table, &known, variables)?;
         sizes::replace_with_numbers(&mut table, "")?;
+        normalize_choices(&mut table);
         let config: Self = table.clone().try_into().map_err(|error| wrong_value(table, &error))?;
         config.check()?;
         Ok(config)
@@ -430,6 +431,19 @@ fn fail<T>(sentence: impl Into<String>) -> Result<T, ConfigError> {
     Err(ConfigError(sentence.into()))
 }
 
+/// Letter case and surrounding spaces cannot matter in a setting that is one of a few words.
+fn normalize_choices(table: &mut toml::Table) {
+    for (name, value) in table {
+        match value {
+            toml::Value::Table(section) => normalize_choices(section),
+            toml::Value::String(word) if ["io", "log_format", "nodes"].contains(&name.as_str()) => {
+                *word = word.trim().to_lowercase();
+            }
+            _ => {}
+        }
+    }
+}
+
 /// Returns an error that names the invalid setting. The parser's error for the whole file does not name the setting, so
 /// each setting is parsed on its own.
 fn wrong_value(table: toml::Table, error: &toml::de::Error) -> ConfigError {
@@ -466,6 +480,15 @@ mod tests {
     #[test]
     fn documented_file_equals_the_defaults() {
         assert_eq!(Config::parse(DOCUMENTED).expect("valid"), Config::default());
+    }
+
+    #[test]
+    fn letter_case_of_a_choice_does_not_matter() {
+        let variables = [("CORELOG_KAFKA_CHECK_COMPRESSED".to_owned(), "FALSE".to_owned())];
+        let config =
+            Config::load("log_format = 'JSON'\nruntime.io = 'Threads '", variables).unwrap();
+        assert_eq!((config.log_format, config.runtime.io), (LogFormat::Json, IoChoice::Threads));
+        assert!(!config.kafka.check_compressed);
     }
 
     #[test]

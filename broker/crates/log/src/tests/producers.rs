@@ -5,7 +5,7 @@ use corelog_protocol::access::Principal;
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 
-use super::replica::{dormant, follow, follower_of, leader_of, replica};
+use super::replica::{dormant, follow, follower_of, leader_of, replica, resume};
 use super::rig::{Disk, P, Q, Rig, config};
 use crate::{DedupResult, LogConfig, ProducerInfo, Retention};
 
@@ -196,6 +196,10 @@ fn new_leader_with_a_smaller_table_keeps_the_producers_that_may_still_retry() {
         (1..=8).for_each(|producer| produce(&mut lead, P, producer, 0, 10));
         follow(&mut rig, &mut lead, 1 << 20);
 
+        let (config, end) = (rig.log.config().clone(), rig.log.next_lsn().0);
+        let mut rig = Rig::made(config, rig.shut_down());
+        rig.call(|log, io| log.start_at(io, resume(end, 2, None)));
+        rig.run();
         rig.pass(pause_ms);
         rig.call(|log, io| log.begin_epoch(io, corelog_protocol::ids::Epoch(2))).unwrap();
         assert_eq!((1..=8).filter(|id| is_known(&rig, P, *id, 0, 10)).count(), known_count);

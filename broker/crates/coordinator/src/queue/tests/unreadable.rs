@@ -36,6 +36,7 @@ fn rejected_record_whose_dead_letter_is_truncated_is_not_removed() {
     rig.send(&[(None, 0)]);
     let held = rig.fetch(Fetcher::default(), 1);
     rig.ack(0, held.id, AckAction::Reject);
+    assert!(rig.step(), "the record is read again");
 
     rig.queue.finish_rejections(&mut rig.world.cx(), |_| Some(Copied::Reference));
     rig.commit();
