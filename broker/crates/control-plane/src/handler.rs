@@ -4,6 +4,7 @@
 
 use corelog_api::refusal::{METADATA_LOST, OVERLOADED, RECOVERING, STOPPING};
 use corelog_api::{Caller, Refusal, Reply};
+use corelog_base::limits::CLUSTER_VERSION;
 use corelog_connections::{Connections, Links};
 use corelog_controller::raft::{ProposeError, RaftNode, Record};
 use corelog_controller::state::Outcome;
@@ -26,10 +27,11 @@ use super::{LANE, LINK_LOST, NO_LEADER};
 /// Maximum size of an encoded membership change. Each step takes 9 bytes, and there are few steps.
 const MEMBER_CHANGE_BYTES_MAX: usize = 256;
 
-const AWAITS_BROKERS: Refusal = Refusal {
-    message: "the data is from before release 0.6.0, and opens once all its brokers run this release",
-    ..RECOVERING
-};
+const AWAITS_BROKERS: Refusal = Refusal::new(
+    ErrorCode::UpgradeRequired,
+    "the data is from before release 0.6.0, and opens once all its brokers run this release: see \
+     `corelog cluster status`",
+);
 
 const NOT_DESCRIBED: Refusal = Refusal::new(
     ErrorCode::OutcomeUnknown,
@@ -99,11 +101,14 @@ impl ControllerHandler<'_> {
         // Registrations are accepted even this early, because brokers register before the first lanes exist.
         let is_early = metadata.state().lanes().is_empty() || cx.view.version() == 0;
         let is_registration = matches!(change, Change::BrokerRegister { .. });
+        let is_old = metadata.state().is_too_old() && !is_registration;
+        let awaits_brokers = || metadata.state().check_upgrade(CLUSTER_VERSION).is_err();
         match () {
             () if self.lifecycle.is_stopping() => Some(STOPPING),
             () if metadata.is_failed() => Some(METADATA_LOST),
             () if is_early && !is_registration => Some(RECOVERING),
-            () if metadata.state().is_too_old() && !is_registration => Some(AWAITS_BROKERS),
+            () if is_old && awaits_brokers() && cx.is_view_caught_up() => Some(AWAITS_BROKERS),
+            () if is_old => Some(RECOVERING),
             () if group.records.is_disk_full() => Some(refusal_of(AppendError::Full)),
             () if requests.is_queue_full(metadata.state().brokers().count()) => Some(OVERLOADED),
             () => None,

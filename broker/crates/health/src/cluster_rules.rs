@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_base::io::time::Nanos;
+use corelog_base::limits::CLUSTER_VERSION;
 use corelog_controller::admission::AdmissionWait;
 use corelog_controller::state::Share;
 use corelog_controller::{LaneRecord, replicas_possible};
@@ -30,6 +31,10 @@ pub fn apply(cx: &mut Evaluation<'_>) {
     if cx.facts.view.state().lanes().is_empty() || cx.facts.membership == Membership::Removed {
         return;
     }
+    // The usual advice about quorums and replicas cannot work while the lanes are closed.
+    if check_old_data(cx) {
+        return;
+    }
     let unreachable = find_unreachable(cx);
     cx.unreachable.clone_from(&unreachable);
     if is_cut_off(cx) {
@@ -46,6 +51,25 @@ pub fn apply(cx: &mut Evaluation<'_>) {
     }
     check_clocks(cx);
     check_metadata_shares(cx);
+}
+
+/// Reports the brokers for which the data of an older release is waiting. Returns whether there are any.
+fn check_old_data(cx: &mut Evaluation<'_>) -> bool {
+    let state = cx.facts.view.state();
+    let old = state.brokers().filter(|broker| broker.cluster_version < CLUSTER_VERSION);
+    let awaited: Vec<_> = old.map(|broker| broker.id).filter(|_| state.is_too_old()).collect();
+    if awaited.is_empty() {
+        return false;
+    }
+
+    let summary = format!(
+        "the data is from before release 0.6.0, so its lanes stay closed until {} can join with this release",
+        cx.name_brokers(awaited)
+    );
+    let advice = "start all brokers with this release; if one is lost for good, stop the others and run \
+        `corelogd recover` on their directories";
+    cx.add(Condition::QuorumLost, "", summary, advice);
+    true
 }
 
 /// Among the accounts that have nearly used up their share of topics, partitions or configs, reports the largest.

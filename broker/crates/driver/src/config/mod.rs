@@ -537,7 +537,7 @@ mod tests {
         let error = Config::parse("zzzzzzzzz = 1").expect_err("nothing near");
         assert_eq!(
             error.0,
-            "Unknown setting `zzzzzzzzz`: the known ones are listed in corelogd.toml."
+            "Unknown setting `zzzzzzzzz`: `corelogd --print-config` lists the known ones."
         );
     }
 

@@ -21,7 +21,9 @@ pub fn unknown_key(given: &Table, known: &Table) -> Option<String> {
     if is_near(nearest.0, &last(&unknown)) {
         Some(format!("Unknown setting `{unknown}`: did you mean `{}`?", nearest.1))
     } else {
-        Some(format!("Unknown setting `{unknown}`: the known ones are listed in corelogd.toml."))
+        Some(format!(
+            "Unknown setting `{unknown}`: `corelogd --print-config` lists the known ones."
+        ))
     }
 }
 

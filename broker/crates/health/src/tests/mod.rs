@@ -103,6 +103,24 @@ fn lost_link_is_found_in_the_next_evaluation_and_its_replicas_after_ten_seconds(
 }
 
 #[test]
+fn old_data_names_the_broker_that_it_waits_for() {
+    let mut state = State::default();
+    let record = |id| BrokerRecord::for_test(BrokerId(id), 1);
+    for record in [record(1), record(2), BrokerRecord { cluster_version: 4, ..record(3) }] {
+        state.apply(&Command::BrokerRegister { record });
+    }
+    state.apply(&boot_command(&state.brokers().collect::<Vec<_>>(), 1, 3));
+    let mut rig = Rig::new(3, 3);
+    rig.facts.view = Arc::new(View::new(BrokerId(1), state, 0, Vec::new()));
+    rig.facts.linked.pop();
+
+    assert_eq!(rig.after(20), "quorum_lost");
+    let finding = &rig.evaluator.reply().findings[0];
+    assert!(finding.summary.contains("until broker 3"), "{}", finding.summary);
+    assert!(finding.advice.contains("corelogd recover"), "{}", finding.advice);
+}
+
+#[test]
 fn slow_broker_is_named_with_its_cause_before_its_flapping() {
     let mut rig = Rig::new(3, 3);
     let flapping = Fault::BrokerFlapping { broker: BrokerId(3), failures: 2, wait_seconds: 15 };
