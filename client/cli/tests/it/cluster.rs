@@ -417,6 +417,18 @@ fn operator_restarts_brokers_one_after_the_other() {
 }
 
 #[test]
+fn report_that_lacks_a_broker_is_printed_but_fails() {
+    let Some(mut host) = Host::start_detecting_within(500) else { return };
+    host.wait_until_settled();
+    host.cluster.kill(2);
+    for command in ["top", "why-slow"] {
+        let ran = host.run(&[command]);
+        assert_eq!(ran.code, Some(3), "{command}: {}", ran.stderr);
+        assert!(ran.stderr.contains("broker 3") && !ran.stdout.is_empty(), "{}", ran.stderr);
+    }
+}
+
+#[test]
 fn commands_fail_with_one_cause_when_two_of_three_brokers_are_dead() {
     let Some(mut host) = Host::start_detecting_within(500) else { return };
     host.wait_until_settled();
