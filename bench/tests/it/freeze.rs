@@ -35,7 +35,7 @@ fn slow(spread: &Value) -> (f64, f64) {
 
 #[test]
 fn a_freeze_shows_in_every_open_loop_and_in_no_closed_loop() {
-    let Some((_machine, folder)) = machine::alone() else { return };
+    let Some((_machine, folder)) = machine::shared() else { return };
     let names = succeeds(&mut bench(&["scenarios"]));
     let (mut open, mut closed) = (0, 0);
     for name in names.lines().filter_map(|line| line.split_whitespace().next()) {

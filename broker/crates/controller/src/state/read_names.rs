@@ -65,17 +65,23 @@ impl State {
 
     /// Builds the command that removes the expired reports, if one is due.
     pub fn read_names_expiry(&self, now: Wall) -> Option<Command> {
-        let is_due = self
-            .read_names
-            .values()
-            .any(|read| now.0.saturating_sub(read.until.0) > EXPIRY_DELAY_MS);
+        let due_since = Wall(now.0.saturating_sub(EXPIRY_DELAY_MS));
+        let is_due =
+            self.read_names.iter().any(|(key, read)| !self.is_read_valid(key, read, due_since));
         is_due.then(|| Command::TopicsRead { ends: Vec::new(), now })
+    }
+
+    /// The consumers of a deleted topic cannot renew its report, but keep their positions. So the report lasts as long as
+    /// the topic's grace period.
+    fn is_read_valid(&self, (_, topic): &NameKey, read: &ReadName, now: Wall) -> bool {
+        read.until > now || self.deleted_topics().get(*topic).is_some()
     }
 
     /// Records the reports. Without any, removes the expired ones.
     pub(super) fn note_reads(&mut self, ends: &[(TopicId, Offset)], now: Wall) -> Outcome {
         if ends.is_empty() {
-            let valid = self.read_names.iter().filter(|(_, read)| read.until > now);
+            let valid =
+                self.read_names.iter().filter(|(key, read)| self.is_read_valid(key, read, now));
             self.read_names = valid.map(|(key, read)| (*key, *read)).collect();
         }
         for &(id, end) in ends {

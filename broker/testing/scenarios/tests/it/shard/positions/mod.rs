@@ -415,6 +415,21 @@ fn topic_starts_at_0_unless_its_name_was_read_within_the_last_hour() {
 }
 
 #[test]
+fn topic_that_was_read_until_its_deletion_gets_an_offset_jump_hours_later() {
+    let mut scene = Scene::new();
+    scene.produce(0, 100);
+    scene.fetch(0, 0).unwrap();
+    scene.delete(false);
+
+    scene.restart_after(2 * 3_600_000);
+    let directories = vec![DirectoryMeasure { free_bytes: 1 << 40, file_bytes: 0 }];
+    scene.cluster.world(0).tell(0, Event::SpaceMeasured { directories });
+    scene.cluster.pass(SECOND);
+    scene.create();
+    assert!(scene.produce(0, 1) > 100);
+}
+
+#[test]
 fn swap_of_a_topic_that_was_read_needs_force_and_a_plain_undelete_does_not() {
     let mut scene = Scene::new();
     let undelete = |scene: &mut Scene, id, force| {
