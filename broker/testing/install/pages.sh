@@ -16,6 +16,7 @@ run_isolated() {
 open_page() {
     step "$1"
     page=$root/${2:-broker/docs/$1.md}
+    placeholders=()
     : >"$scratch/used"
     mkdir -p "$scratch/$1"
     cd "$scratch/$1"
@@ -32,7 +33,16 @@ close_page() {
 # Prints a block of code, and notes that it was used. Arguments: the heading, and the number of the block below it.
 printed() {
     echo "$1 $2" >>"$scratch/used"
-    code_block "$page" "$@"
+    code_block "$page" "$@" | sed -e '' "${placeholders[@]}"
+}
+
+# Replaces a value that each reader has to choose, such as a bucket, in all further blocks of the page. Arguments: the printed value, and ours.
+substitute() { placeholders+=(-e "s|$1|$2|g"); }
+
+# Notes blocks that this script does not run. Arguments: the heading, and the numbers of the blocks.
+skip() {
+    local block
+    for block in "${@:2}"; do printed "$1" "$block" >/dev/null; done
 }
 
 # Runs a block in this shell, and keeps its output for `expect`.
@@ -49,6 +59,17 @@ run_with_exit() {
     bash -ec "$(printed "${@:2}")" >"$scratch/output.log" 2>&1 || status=$?
     cat "$scratch/output.log"
     [[ $status == $1 ]] || fail "the exit code is $status, and not $1"
+}
+
+# Runs a block on a terminal, and confirms each question. Arguments: the answer, and the block.
+run_confirmed() {
+    echo "-- $2, block $3"
+    local commands
+    commands=$(printed "${@:2}")
+    # One answer for each line.
+    awk -v answer="$1" '{ print answer }' <<<"$commands" |
+        SHELL=$BASH script --quiet --return --command "set -e; $commands" /dev/null >"$scratch/output.log"
+    cat "$scratch/output.log"
 }
 
 expect() {
