@@ -15,7 +15,6 @@ use crate::format::checkpoint;
 use crate::format::checkpoint::CheckpointImage;
 use crate::format::housekeeping::ClockStep;
 use crate::state::clock;
-use crate::state::clock::LaneClock;
 use crate::state::starts::PendingStarts;
 use crate::step::{Io, NO_PARTITION};
 use crate::store::reserve::ReserveAccess;
@@ -126,7 +125,7 @@ impl CheckpointHandler<'_> {
                 "the clock has jumped: new records get the new time, old ones keep their age"
             );
             common.counters.clock_steps += 1;
-            tail.clock = LaneClock::at(io.now);
+            tail.clock.set(Some(io.now));
             tail.append_time = time;
             producers.load(&image.producers);
             partitions.forget_ages();

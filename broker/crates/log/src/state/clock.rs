@@ -33,12 +33,20 @@ pub struct LaneClock {
     /// The lane's time minus the monotonic time, in ms. `None` until this replica has appended an entry or received a
     /// recently written entry.
     offset_ms: Option<i64>,
+    /// The wall time minus the monotonic time when the log was opened, in ms. A replica can become the leader long
+    /// after that, and must not mistake a jump in between for downtime.
+    opened_offset_ms: i64,
 }
 
 impl LaneClock {
-    /// A clock that shows the wall time.
-    pub fn at(now: Now) -> Self {
-        Self { offset_ms: Some(now.wall.0.saturating_sub(monotonic_ms(now))) }
+    /// The clock of a log that was opened at `now`.
+    pub fn opened(now: Now) -> Self {
+        Self { offset_ms: None, opened_offset_ms: offset_ms(now) }
+    }
+
+    /// Makes the clock show the wall time of `now`. `None` means that the lane's time is unknown.
+    pub fn set(&mut self, now: Option<Now>) {
+        self.offset_ms = now.map(offset_ms);
     }
 
     /// Returns the lane's time. This is the wall time, unless the wall clock has jumped and the jump still has to be
@@ -49,8 +57,11 @@ impl LaneClock {
         // The expected time comes from the monotonic clock. Right after startup, the last entry is the only reference.
         let expected = match self.offset_ms {
             Some(offset) => monotonic.saturating_add(offset),
-            None if last == 0 || is_downtime(wall.saturating_sub(last), steps) => wall,
-            None => last,
+            None if last == 0 => wall,
+            None => {
+                let steady = wall.min(monotonic.saturating_add(self.opened_offset_ms));
+                if is_downtime(steady.saturating_sub(last), steps) { steady } else { last }
+            }
         };
 
         // Follow drift immediately, so that small differences never add up to a jump.
@@ -68,6 +79,10 @@ pub fn is_downtime(pause_ms: i64, steps: &[ClockStep]) -> bool {
         step.jump_ms < 0 && pause_ms.saturating_add(step.jump_ms) >= -DRIFT_MS_MAX.cast_signed()
     });
     (0..DOWNTIME_MS_MAX).contains(&pause_ms) && !may_undo_jump
+}
+
+fn offset_ms(now: Now) -> i64 {
+    now.wall.0.saturating_sub(monotonic_ms(now))
 }
 
 fn monotonic_ms(now: Now) -> i64 {
@@ -123,4 +138,27 @@ pub fn corrected_time_max(steps: &[ClockStep], lsns: Range<Lsn>, time_max: i64, 
 /// that happened before `time`. This holds even if the append times of those entries are later than `time`.
 pub fn first_lsn_at(steps: &[ClockStep], time: i64) -> Lsn {
     jumps_back(steps).find(|(_, at)| *at < time).map_or(Lsn(0), |(lsn, _)| lsn)
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_base::io::time::{Monotonic, Wall};
+
+    use super::*;
+
+    #[test]
+    fn jump_between_startup_and_first_leadership_is_not_downtime() {
+        const LAST: i64 = 1_800_000_000_000;
+        const DOWNTIME_MS: i64 = 60_000;
+        let at = |seconds: u64, wall| Now {
+            monotonic: Monotonic(seconds * 1_000_000_000),
+            wall: Wall(wall),
+        };
+
+        for jump_ms in [0, 4 * IDLE_MS_MAX] {
+            let mut clock = LaneClock::opened(at(1, LAST + DOWNTIME_MS));
+            let elected = at(6, LAST + DOWNTIME_MS + 5_000 + jump_ms);
+            assert_eq!(clock.read(elected, LAST, &[]), LAST + DOWNTIME_MS + 5_000);
+        }
+    }
 }

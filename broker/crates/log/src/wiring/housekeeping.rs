@@ -8,7 +8,6 @@ use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use crate::Log;
 use crate::clean::erase::ErasureState;
-use crate::state::clock::LaneClock;
 use crate::state::starts;
 use crate::step::{Io, Thinning};
 
@@ -74,8 +73,7 @@ impl Log {
         // Anchor the lane's clock. The last entry's append time came from the leader's clock, and it corresponds to
         // this broker's monotonic time in `appended_at`.
         let wall = Wall(self.tail.append_time);
-        self.tail.clock =
-            appended_at.map(|now| LaneClock::at(Now { wall, ..now })).unwrap_or_default();
+        self.tail.clock.set(appended_at.map(|now| Now { wall, ..now }));
     }
 
     /// See [`crate::LogConfig::is_clock_confirmed`].

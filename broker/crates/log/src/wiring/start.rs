@@ -16,6 +16,7 @@ use corelog_base::lane_log::Resume;
 use crate::Log;
 use crate::format::WRITE_GROUPS_START;
 use crate::recover::{Recovered, Recovery, RecoveryContext};
+use crate::state::clock::LaneClock;
 use crate::state::snapshot::LaneSnapshot;
 use crate::state::tail::Tail;
 use crate::step::{Io, LogEvent, LogFailure, Phase, Startup};
@@ -105,6 +106,7 @@ impl Log {
     /// prepares its first segment.
     fn on_recovered(&mut self, now: Now, recovered: Recovered) {
         self.common.config.startup = Startup::after(recovered.append_time, now);
+        let clock = LaneClock::opened(now);
         let now = now.monotonic;
         self.partitions.count_gone();
         self.producers = recovered.producers;
@@ -118,6 +120,7 @@ impl Log {
             recovered_append_time: recovered.append_time,
             housekeeping: recovered.housekeeping,
             transactions: recovered.transactions,
+            clock,
             ..Tail::default()
         };
 
