@@ -145,7 +145,7 @@ pub struct RunArguments {
     #[command(flatten)]
     gate: Gate,
     /// Print the scenario as a TOML file instead of running it
-    #[arg(long)]
+    #[arg(long, conflicts_with = "objectives")]
     print_scenario: bool,
     #[command(flatten)]
     target: Target,

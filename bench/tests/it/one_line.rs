@@ -44,6 +44,10 @@ fn printed_scenario_has_every_option_and_is_read_back_unchanged() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, &text).unwrap();
     assert_eq!(succeeds(bench(&["run", "--print-scenario"]).arg(file.path())), text);
+
+    // A scenario has no objectives, so printing one would drop them.
+    let refused = bench(&["run", "--print-scenario", "--objective", "p99 < 5ms"]).output().unwrap();
+    assert_eq!(refused.status.code(), Some(2));
 }
 
 #[test]

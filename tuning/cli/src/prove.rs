@@ -194,7 +194,7 @@ fn report(arguments: &Arguments, comparison: &Comparison, deciding: &Line) {
              A; more --rounds narrow that."
         ),
         Better::Unknown => {
-            "No verdict: run it again on a quiet machine, or with more --rounds.".to_owned()
+            "No verdict: run it again on a quiet machine. More --rounds help only if stalls are rare.".to_owned()
         }
         Better::A | Better::B => {
             let name = if better == Better::A { &a } else { &b };
