@@ -141,7 +141,9 @@ impl RecordSummary {
             }
             summary.max_timestamp = summary.max_timestamp.max(record.timestamp);
             summary.has_keys &= record.key.is_some();
-            summary.delays.add(record.headers());
+            if record.headers().len() > 0 {
+                summary.delays.add(record.headers());
+            }
         }
         match records.len() {
             0 => Ok(summary),

@@ -304,6 +304,7 @@ fn split<'a>(bytes: &mut &'a [u8], len: u64) -> Option<&'a [u8]> {
 impl<'a> Iterator for Headers<'a> {
     type Item = Header<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Header<'a>> {
         if self.remaining == 0 {
             return None;

@@ -37,6 +37,8 @@ use crate::{KafkaError, Surroundings, ids};
 const PREFIX_BYTES: usize = 17;
 /// The position just after the length field in a batch's prefix. The length counts the bytes that follow this position.
 const LENGTH_END: usize = 12;
+/// A batch is followed by at most this many items, up to the next topic's first batch.
+const ITEMS_PER_READ: usize = 4;
 /// The first version that may carry batches compressed with zstd.
 const ZSTD_FROM: i16 = 7;
 /// The first version in which a batch implicitly adds its partition to the transaction (KIP-890).
@@ -185,6 +187,29 @@ impl Produces {
             });
         }
 
+        // The caller's checks cost more than an item, so they run once for all items between two batches.
+        let mut used = 0;
+        for _ in 0..ITEMS_PER_READ {
+            match self.read_item(&bytes[used..], shard)? {
+                ProduceStep::Consumed(bytes) => used += bytes,
+                ProduceStep::Denied(bytes) => return Ok(ProduceStep::Denied(used + bytes)),
+                step if used == 0 => return Ok(step),
+                _ => break,
+            }
+            if !self.is_arriving() || self.is_at_batch() {
+                break;
+            }
+        }
+        Ok(ProduceStep::Consumed(used))
+    }
+
+    /// Reads one item other than a batch.
+    fn read_item(
+        &mut self,
+        bytes: &[u8],
+        shard: &Surroundings<'_>,
+    ) -> Result<ProduceStep, DecodeError> {
+        let arriving = self.arriving.as_mut().expect("a request has begun");
         let (item, used) = match arriving.stream.parse(bytes)? {
             Parsed::Item(item, used) => (item, used),
             Parsed::Need(bytes) => return Ok(ProduceStep::Need(bytes)),

@@ -7,6 +7,7 @@ use corelog_controller::view::View;
 use corelog_protocol::access::ResourceKind;
 use corelog_protocol::ids::{BrokerId, Epoch};
 use corelog_protocol::{Durability, ErrorCode};
+use smallvec::SmallVec;
 
 use super::stream::TopicName;
 use super::unconfirmed::Sequenced;
@@ -28,10 +29,12 @@ const STORAGE_ERROR_FROM: i16 = 4;
 /// spare capacity.
 const REQUEST_BYTES: usize = 512;
 const TOPIC_BYTES: usize = 2 * size_of::<ProduceResponseTopic>() + PARTITION_BYTES;
-const PARTITION_BYTES: usize = 2 * (size_of::<ProduceResponsePartition>() + size_of::<Part>());
+const PARTITION_BYTES: usize =
+    2 * (size_of::<ProduceResponsePartition>() + size_of::<OpenPartition>());
 const RECORD_ERROR_BYTES: usize = size_of::<ProduceResponseBatchIndexAndErrorMessage>();
 
-/// A Produce request that has no response yet.
+/// A Produce request that has no response yet. Thousands may wait for one fsync, so a request with a single batch keeps
+/// its lists inline, and the response is built only when it is complete.
 #[derive(Debug)]
 pub(super) struct OpenProduce {
     version: i16,
@@ -40,8 +43,10 @@ pub(super) struct OpenProduce {
     /// The durability that the request asks for. `None` if its acks value is invalid.
     durability: Option<Durability>,
     timeout_ms: u32,
-    response: ProduceResponse,
-    parts: Vec<Part>,
+    topics: SmallVec<[OpenTopic; 1]>,
+    /// The partitions of all topics, in request order.
+    partitions: SmallVec<[OpenPartition; 1]>,
+    node_endpoints: Vec<NodeEndpoint>,
     /// Number of parts without a result.
     open_count: usize,
     has_error: bool,
@@ -56,8 +61,32 @@ pub(super) struct Part {
     pub sequenced: Option<Sequenced>,
     /// Whether the topic stamps records with the log append time, which the response then reports.
     reports_append_time: bool,
-    /// Index of the topic in the response, and of the partition within that topic.
-    position: (usize, usize),
+}
+
+#[derive(Debug)]
+struct OpenTopic {
+    name: TopicName,
+    partition_count: usize,
+}
+
+#[derive(Debug)]
+struct OpenPartition {
+    index: i32,
+    /// `None` if the batch was rejected without being read.
+    part: Option<Part>,
+    outcome: Outcome,
+}
+
+#[derive(Debug)]
+enum Outcome {
+    /// The batch has no result yet, or one without an offset.
+    Unknown,
+    Stored {
+        base_offset: i64,
+        log_append_time_ms: i64,
+    },
+    Rejected(KafkaError),
+    Refused(Box<ProduceResponsePartition>),
 }
 
 impl OpenProduce {
@@ -75,8 +104,9 @@ impl OpenProduce {
             correlation: header.correlation,
             durability,
             timeout_ms: if acks == 0 { 0 } else { timeout_ms.max(TIMEOUT_MS_MIN).cast_unsigned() },
-            response: ProduceResponse::default(),
-            parts: Vec::new(),
+            topics: SmallVec::new(),
+            partitions: SmallVec::new(),
+            node_endpoints: Vec::new(),
             open_count: 0,
             has_error: false,
             held_bytes: REQUEST_BYTES,
@@ -105,32 +135,23 @@ impl OpenProduce {
     }
 
     pub fn add_topic(&mut self, name: TopicName) {
-        let topic = match name {
-            TopicName::Name(name) => ProduceResponseTopic { name, ..Default::default() },
-            TopicName::Id(topic_id) => ProduceResponseTopic { topic_id, ..Default::default() },
+        self.held_bytes += match &name {
+            TopicName::Name(name) => TOPIC_BYTES + name.len(),
+            TopicName::Id(_) => TOPIC_BYTES,
         };
-        self.held_bytes += TOPIC_BYTES + topic.name.len();
-        self.response.responses.push(topic);
+        self.topics.push(OpenTopic { name, partition_count: 0 });
     }
 
-    /// Adds a partition to the most recently added topic, and returns the partition's position.
-    fn add_partition(&mut self, index: i32, error_code: KafkaError) -> (usize, usize) {
-        let topic = self.response.responses.len() - 1;
-        let partitions = &mut self.response.responses[topic].partition_responses;
-        let base_offset = -1;
-        partitions.push(ProduceResponsePartition {
-            index,
-            error_code,
-            base_offset,
-            ..Default::default()
-        });
+    /// Adds a partition to the most recently added topic.
+    fn add_partition(&mut self, partition: OpenPartition) {
+        self.topics.last_mut().expect("a partition follows its topic").partition_count += 1;
+        self.partitions.push(partition);
         self.held_bytes += PARTITION_BYTES;
-        (topic, partitions.len() - 1)
     }
 
     /// Adds a partition whose batch is rejected without being read.
     pub fn add_refused(&mut self, index: i32, error: KafkaError) {
-        self.add_partition(index, error);
+        self.add_partition(OpenPartition { index, part: None, outcome: Outcome::Rejected(error) });
         self.has_error = true;
     }
 
@@ -142,19 +163,19 @@ impl OpenProduce {
         bytes: usize,
         reports_append_time: bool,
     ) {
-        let position = self.add_partition(index, KafkaError::NONE);
-        self.parts.push(Part { partition, bytes, sequenced: None, reports_append_time, position });
+        let part = Some(Part { partition, bytes, sequenced: None, reports_append_time });
+        self.add_partition(OpenPartition { index, part, outcome: Outcome::Unknown });
         self.open_count += 1;
     }
 
     pub fn part(&self, number: usize) -> &Part {
-        &self.parts[number]
+        self.partitions[number].part.as_ref().expect("only a part has a number")
     }
 
     /// The part that was added last, with its number.
     pub fn last_part(&mut self) -> (usize, &mut Part) {
-        let number = self.parts.len() - 1;
-        (number, &mut self.parts[number])
+        let number = self.partitions.len() - 1;
+        (number, self.partitions[number].part.as_mut().expect("a rejected batch is not read"))
     }
 
     /// Records a part's result and returns the part.
@@ -164,78 +185,126 @@ impl OpenProduce {
         result: Result<Reply, BatchRefusal>,
         view: &View,
     ) -> Part {
-        let part = self.parts[number];
+        let part = *self.part(number);
         self.open_count -= 1;
-        let (topic, partition) = part.position;
-        let answer = &mut self.response.responses[topic].partition_responses[partition];
-
-        match result {
-            Ok(Reply::Produced(ack)) => {
-                answer.base_offset = ack.base_offset.0.cast_signed();
-                if part.reports_append_time {
-                    answer.log_append_time_ms = ack.append_time;
-                }
-            }
-            Ok(_) => {}
-            Err(BatchRefusal { error, message, records, leader }) => {
-                let record_error = |index: u32| ProduceResponseBatchIndexAndErrorMessage {
-                    batch_index: index.cast_signed(),
-                    batch_index_error_message: Some(message.into()),
-                };
-                self.held_bytes += records.len() * (RECORD_ERROR_BYTES + message.len());
-                answer.record_errors = records.into_iter().map(record_error).collect();
-                self.has_error = true;
-                answer.error_message = Some(message.into());
-                answer.error_code = match error {
-                    KafkaError::KAFKA_STORAGE_ERROR if self.version < STORAGE_ERROR_FROM => {
-                        KafkaError::NOT_LEADER_OR_FOLLOWER
-                    }
-                    error => error,
-                };
-                if error == KafkaError::NOT_LEADER_OR_FOLLOWER {
-                    self.name_leader(&part, leader, view);
-                }
-            }
-        }
+        self.partitions[number].outcome = match result {
+            Ok(Reply::Produced(ack)) => Outcome::Stored {
+                base_offset: ack.base_offset.0.cast_signed(),
+                log_append_time_ms: if part.reports_append_time { ack.append_time } else { -1 },
+            },
+            Ok(_) => Outcome::Unknown,
+            Err(refusal) => Outcome::Refused(Box::new(self.explain(&part, refusal, view))),
+        };
         part
     }
 
+    /// Returns the answer for a refused batch, without its index and offset.
+    #[cold]
+    fn explain(
+        &mut self,
+        part: &Part,
+        refusal: BatchRefusal,
+        view: &View,
+    ) -> ProduceResponsePartition {
+        let BatchRefusal { error, message, records, leader } = refusal;
+        self.held_bytes += records.len() * (RECORD_ERROR_BYTES + message.len());
+        self.has_error = true;
+
+        let record_error = |index: u32| ProduceResponseBatchIndexAndErrorMessage {
+            batch_index: index.cast_signed(),
+            batch_index_error_message: Some(message.into()),
+        };
+        let is_misdirected = error == KafkaError::NOT_LEADER_OR_FOLLOWER;
+        let leader = is_misdirected.then(|| self.name_leader(part, leader, view)).flatten();
+        ProduceResponsePartition {
+            error_code: match error {
+                KafkaError::KAFKA_STORAGE_ERROR if self.version < STORAGE_ERROR_FROM => {
+                    KafkaError::NOT_LEADER_OR_FOLLOWER
+                }
+                error => error,
+            },
+            record_errors: records.into_iter().map(record_error).collect(),
+            error_message: Some(message.into()),
+            current_leader: leader.unwrap_or_default(),
+            ..Default::default()
+        }
+    }
+
     /// Tells a client that contacted the wrong node where the leader is, which saves it a Metadata request (KIP-951).
-    fn name_leader(&mut self, part: &Part, announced: Option<(BrokerId, Epoch)>, view: &View) {
+    fn name_leader(
+        &mut self,
+        part: &Part,
+        announced: Option<(BrokerId, Epoch)>,
+        view: &View,
+    ) -> Option<LeaderIdAndEpoch> {
         let lane = part.partition.assignment.lane;
         let in_view = view.lane(lane).and_then(|lane| Some((lane.leader_id()?, lane.epoch)));
         let latest = in_view.into_iter().chain(announced).max_by_key(|(_, epoch)| *epoch);
-        let Some((broker, epoch)) = latest else { return };
-        let Some(leader) = view.replica_node(lane, broker) else { return };
-        let Some(leader_epoch) = part.partition.assignment.kafka_epoch(epoch) else { return };
+        let (broker, epoch) = latest?;
+        let leader = view.replica_node(lane, broker)?;
+        let leader_epoch = part.partition.assignment.kafka_epoch(epoch)?;
 
-        let (topic, partition) = part.position;
-        self.response.responses[topic].partition_responses[partition].current_leader =
-            LeaderIdAndEpoch { leader_id: leader.id, leader_epoch };
-        if self.response.node_endpoints.iter().all(|known| known.node_id != leader.id) {
+        let leader_id = leader.id;
+        if self.node_endpoints.iter().all(|known| known.node_id != leader_id) {
             let leader = view.node_through(leader, self.listener);
-            self.response.node_endpoints.push(NodeEndpoint {
+            self.node_endpoints.push(NodeEndpoint {
                 node_id: leader.id,
                 host: leader.host.into(),
                 port: leader.port.into(),
                 rack: leader.rack.map(Into::into),
             });
         }
+        Some(LeaderIdAndEpoch { leader_id, leader_epoch })
     }
 
-    pub fn finish(mut self, throttle_ms: i32) -> Finished {
+    pub fn finish(self, throttle_ms: i32) -> Finished {
         match self.durability {
             Some(Durability::None) if self.has_error => Finished::FailedWithoutAcks,
             Some(Durability::None) => Finished::WithoutAcks,
             _ => {
-                self.response.responses.retain(|topic| !topic.partition_responses.is_empty());
-                self.response.throttle_time_ms = throttle_ms;
-                let Self { response, version, correlation, .. } = self;
+                let Self { topics, partitions, node_endpoints, version, correlation, .. } = self;
+                let mut answers = partitions.into_iter().map(OpenPartition::into_answer);
+                let topics = topics.into_iter().filter(|topic| topic.partition_count > 0);
+                let responses = topics.map(|topic| topic.into_answer(&mut answers)).collect();
+                let response =
+                    ProduceResponse { responses, throttle_time_ms: throttle_ms, node_endpoints };
                 Finished::Response(encode_response::<ProduceRequest>(
                     &response,
                     version,
                     correlation,
                 ))
+            }
+        }
+    }
+}
+
+impl OpenTopic {
+    /// Takes this topic's partitions from the front of `answers`.
+    fn into_answer(
+        self,
+        answers: impl Iterator<Item = ProduceResponsePartition>,
+    ) -> ProduceResponseTopic {
+        let partition_responses = answers.take(self.partition_count).collect();
+        let unnamed = ProduceResponseTopic { partition_responses, ..Default::default() };
+        match self.name {
+            TopicName::Name(name) => ProduceResponseTopic { name, ..unnamed },
+            TopicName::Id(topic_id) => ProduceResponseTopic { topic_id, ..unnamed },
+        }
+    }
+}
+
+impl OpenPartition {
+    fn into_answer(self) -> ProduceResponsePartition {
+        let (index, base_offset) = (self.index, -1);
+        let answer = ProduceResponsePartition { index, base_offset, ..Default::default() };
+        match self.outcome {
+            Outcome::Unknown => answer,
+            Outcome::Stored { base_offset, log_append_time_ms } => {
+                ProduceResponsePartition { base_offset, log_append_time_ms, ..answer }
+            }
+            Outcome::Rejected(error_code) => ProduceResponsePartition { error_code, ..answer },
+            Outcome::Refused(refused) => {
+                ProduceResponsePartition { index, base_offset, ..*refused }
             }
         }
     }
