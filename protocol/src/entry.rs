@@ -209,13 +209,22 @@ impl EntryHeader {
     /// Reads a header from the start of `bytes`. Does not check the body.
     #[inline]
     pub fn decode(bytes: &[u8]) -> Result<Self, EntryError> {
+        if bytes.first_chunk().is_some_and(|bytes| u32_at(bytes, 4) != header_crc(bytes)) {
+            return Err(EntryError::HeaderCrc);
+        }
+        Self::decode_verified(bytes)
+    }
+
+    /// Like [`Self::decode`], for bytes that this process has written or verified, so it skips the checksum.
+    ///
+    /// # Errors
+    /// The bytes are too short, or a field is invalid.
+    #[inline]
+    pub fn decode_verified(bytes: &[u8]) -> Result<Self, EntryError> {
         let Some(bytes) = bytes.first_chunk::<ENTRY_HEADER_BYTES>() else {
             let need = ENTRY_HEADER_BYTES;
             return Err(EntryError::Incomplete { have: bytes.len(), need });
         };
-        if u32_at(bytes, 4) != header_crc(bytes) {
-            return Err(EntryError::HeaderCrc);
-        }
         if u16_at(bytes, 0) != ENTRY_MAGIC {
             return Err(EntryError::Magic);
         }

@@ -13,6 +13,8 @@ type Files<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// Version 1 writes "no limit" as a number near 2^63.
 const UNLIMITED_BYTES: u64 = 1 << 62;
 
+const MEMORY_LIMITS: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
+
 /// The limits of a process. A limit that cannot be read is treated as unlimited.
 #[derive(Clone, Debug, Default)]
 pub struct Cgroup {
@@ -28,6 +30,8 @@ pub struct Cgroup {
     pub memory_bytes: Option<u64>,
     /// Memory of the whole host, which is the limit of the root group.
     pub host_memory_bytes: Option<u64>,
+    /// Memory that the process can still take before the host swaps, or the group reaches a limit.
+    pub available_memory_bytes: Option<u64>,
     /// The group's I/O limits, as lines such as `259:0 wbps=1000000`.
     pub io_limits: Vec<String>,
 }
@@ -70,8 +74,9 @@ impl Cgroup {
             .zip(count("nr_periods"))
             .map(|(throttled, periods)| throttled as f64 / periods.max(1) as f64);
         let cpusets = texts("cpuset", &["cpuset.cpus.effective", "cpuset.effective_cpus"]);
-        let memory = texts("memory", &["memory.max", "memory.high", "memory.limit_in_bytes"]);
+        let memory = texts("memory", &MEMORY_LIMITS);
         let memory = memory.iter().filter_map(|text| text.parse().ok());
+        let available = folders("memory").into_iter().filter_map(|it| unused_bytes(files, &it));
         let lines = |text: &String| text.lines().map(str::to_owned).collect::<Vec<_>>();
         let mut io_limits: Vec<_> = texts("blkio", &["io.max"]).iter().flat_map(lines).collect();
         // Version 1 does not apply a group's I/O limits to its descendants.
@@ -93,7 +98,8 @@ impl Cgroup {
             throttled_periods: throttled_periods.unwrap_or(0),
             cpuset: cpusets.first().and_then(|list| parse_cores(list)),
             memory_bytes: memory.filter(|bytes| *bytes < UNLIMITED_BYTES).min(),
-            host_memory_bytes: host_memory_bytes(files),
+            host_memory_bytes: meminfo_bytes(files, "MemTotal:"),
+            available_memory_bytes: available.chain(meminfo_bytes(files, "MemAvailable:")).min(),
             io_limits,
         }
     }
@@ -141,10 +147,18 @@ fn folders(files: Files<'_>, mounts: &[MountInfo], controller: &str) -> Option<V
     Some(below.ancestors().map(folder).collect())
 }
 
-fn host_memory_bytes(files: Files<'_>) -> Option<u64> {
+/// The distance of one group from its memory limit. Its page cache counts as used.
+fn unused_bytes(files: Files<'_>, folder: &str) -> Option<u64> {
+    let number = |name: &str| files(&format!("{folder}/{name}"))?.parse::<u64>().ok();
+    let limit = MEMORY_LIMITS.into_iter().filter_map(number).min()?;
+    let used = number("memory.current").or_else(|| number("memory.usage_in_bytes"));
+    Some(limit.saturating_sub(used.unwrap_or(limit)))
+}
+
+fn meminfo_bytes(files: Files<'_>, name: &str) -> Option<u64> {
     let meminfo = files("proc/meminfo")?;
-    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let kib: u64 = total.split_whitespace().next()?.parse().ok()?;
+    let value = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
+    let kib: u64 = value.split_whitespace().next()?.parse().ok()?;
     kib.checked_mul(1_024)
 }
 
@@ -172,6 +186,24 @@ mod tests {
         let meminfo = "MemTotal:       2048 kB\nMemFree:         512 kB";
         let cgroup = Cgroup::read(&|path| (path == "proc/meminfo").then(|| meminfo.to_owned()));
         assert_eq!(cgroup.usable_memory_bytes(), Some(2 << 20));
+    }
+
+    #[test]
+    fn available_memory_is_that_of_the_host_or_of_the_fullest_group() {
+        let files = [
+            ("proc/meminfo", "MemTotal: 8 kB\nMemAvailable: 4 kB"),
+            ("proc/self/cgroup", "0::/pod/broker"),
+            ("proc/self/mountinfo", "1 0 0:1 / /cgroup rw - cgroup2 none rw"),
+            ("cgroup/pod/broker/memory.max", "3000"),
+            ("cgroup/pod/broker/memory.current", "1000"),
+            ("cgroup/pod/memory.max", "5000"),
+            ("cgroup/pod/memory.current", "4500"),
+        ];
+        let available = |count: usize| {
+            let read = |path: &str| Some(files[..count].iter().find(|it| it.0 == path)?.1.into());
+            Cgroup::read(&read).available_memory_bytes
+        };
+        assert_eq!([3, 5, 7].map(available), [Some(4_096), Some(2_000), Some(500)]);
     }
 
     #[test]

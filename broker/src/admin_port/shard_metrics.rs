@@ -11,6 +11,9 @@ pub const METRICS: &[(&str, &str, &str)] = &[
     ("memory_used_bytes", "memory_used_bytes", "Memory that counts against the shard's budget."),
     ("memory_budget_bytes", "memory_budget_bytes", "Memory budget of the shard."),
     ("tail_cache_bytes", "tail_cache_bytes", "Part of the used memory that caches recent write groups."),
+    ("tail_cache_spare_bytes", "tail_cache_spare_bytes", "Spare memory of the host that caches recent write groups, \
+        in addition to the budget."),
+    ("tail_cache_us", "tail_cache_seconds", "How far a consumer can be behind and still be served from memory."),
     ("connections", "connections", "Open connections of clients and brokers."),
     ("connections_opened", "connections_opened_total", "Accepted connections."),
     ("connections_refused", "connections_refused_total", "Connections closed because of a limit."),

@@ -572,18 +572,45 @@ fn send_all_uses_one_batch_and_tells_which_record_failed() {
 
 #[test]
 fn consumer_far_behind_is_served_from_read_ahead() {
-    let Some(host) = Host::start(1) else { return };
-    let client = host.builder().memory_max(1 << 20).connect().unwrap();
+    let Some(directory) = real_directory() else { return };
+    // The tail cache of this budget holds half of the records.
+    let mut config = small_config(directory.path());
+    config.memory.shard_bytes = 16 << 20;
+    let broker = Broker::start(config).expect("it starts");
+    let client = Client::builder().address(broker.address()).memory_max(1 << 20).connect().unwrap();
+    client.admin().create_topic("t", 1).expect("created");
     let values: Vec<_> = (0..1_000u32).map(|it| it.to_be_bytes().repeat(3_000)).collect();
     let records: Vec<_> = values.iter().map(|it| Record::to("t").value(it)).collect();
     client.producer().send_all(&records).wait().expect("waits for room in the budget");
-    eventually(PATIENCE, || {
-        let cached = client.admin().status("").unwrap().total("tail_cache_bytes");
-        (cached <= Some(5 << 20)).then_some(()).ok_or("the records stay in the tail cache")
-    });
 
     assert!(read(&client, 0, 1_000) == values);
     assert!(client.admin().status("").unwrap().total("log_reads_ahead_served") > Some(0));
+}
+
+#[test]
+fn cache_grows_into_the_spare_memory_of_the_host_and_returns_it_after_a_purge() {
+    let memory = corelog_tuning::Cgroup::of_this_process();
+    let half = memory.usable_memory_bytes().map(|bytes| bytes / 2);
+    if memory.available_memory_bytes < half.max(Some(2 << 30)) {
+        return corelog_testhost::skip("the host has little spare memory");
+    }
+    let Some(host) = Host::start(1) else { return };
+    let client = host.client();
+    let total = |name| client.admin().status("").unwrap().total(name).unwrap();
+
+    // Beyond 48 MiB, the cache needs prepared pages.
+    let value = vec![7; 500 << 10];
+    eventually(PATIENCE, || {
+        client.producer().send_all(&[Record::to("t").value(&value); 8]).wait().unwrap();
+        (total("tail_cache_spare_bytes") > 64 << 20).then_some(()).ok_or("the cache stays small")
+    });
+    assert!(total("memory_used_bytes") < 48 << 20);
+    assert!(total("tail_cache_us") > 0);
+
+    client.admin().delete_and_purge_topic("t").unwrap();
+    eventually(PATIENCE, || {
+        (total("tail_cache_spare_bytes") < 16 << 20).then_some(()).ok_or("the cache stays large")
+    });
 }
 
 #[test]

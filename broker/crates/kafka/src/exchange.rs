@@ -21,12 +21,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use corelog_api::{Denial, Grants, Payload, Refusal, Reply, Request, Subject};
-use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::io::memory::{Memory, Piece, preload};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos, Now};
 use corelog_base::limits::RETRY_AFTER_MS;
 use corelog_controller::view::View;
-use corelog_protocol::batch::BatchHeader;
+use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchHeader};
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{ClusterId, Offset};
 use corelog_protocol::message::{QueueRequest, QueueWatch};
@@ -42,6 +42,9 @@ use crate::{ClientFamily, FetchSession, Identity, Settings, ShareSession, transl
 /// Maximum number of in-flight calls in [`Broker::call_all`]. This is below a shard's limit of 84 queued deletions per
 /// account.
 pub(crate) const OPEN_CALLS_MAX: usize = 32;
+
+/// Number of fetched pieces whose headers are loaded together.
+const PIECES_PRELOADED: usize = 32;
 
 /// Estimated heap bytes of a waiting translation, excluding its request.
 const EXCHANGE_BYTES: usize = 2 << 10;
@@ -342,12 +345,24 @@ impl Exchange {
         let mut mailbox = self.broker.mailbox();
         // A translation can be dropped at any `await`, so it must not own anything in the buffer pool.
         if let Ok(Reply::Fetched { payload, .. }) = &mut result {
-            for piece in std::mem::replace(payload, Payload::Pooled(Vec::new())).into_pieces(memory)
-            {
-                list_entries(memory, piece, &mut mailbox.fetched);
-                self.pieces.push(piece);
-                self.fetched_bytes += piece.len as usize;
+            let pieces =
+                std::mem::replace(payload, Payload::Pooled(Vec::new())).into_pieces(memory);
+            mailbox.fetched.reserve(pieces.len());
+            for group in pieces.chunks(PIECES_PRELOADED) {
+                let mut bytes = [&[][..]; PIECES_PRELOADED];
+                bytes
+                    .iter_mut()
+                    .zip(group)
+                    .for_each(|(bytes, piece)| *bytes = memory.piece(*piece));
+                preload(bytes.map(|bytes| {
+                    &bytes[..bytes.len().min(ENTRY_HEADER_BYTES + BATCH_HEADER_BYTES)]
+                }));
+                for (piece, bytes) in group.iter().zip(bytes) {
+                    list_entries(*piece, bytes, &mut mailbox.fetched);
+                    self.fetched_bytes += bytes.len();
+                }
             }
+            self.pieces.extend(pieces);
         }
         if let Ok(Reply::LiveView(live)) = &result {
             mailbox.founding = live.view.state().founding();
@@ -383,10 +398,9 @@ impl fmt::Debug for Exchange {
 }
 
 /// Lists the entries in a piece read from the log. The log returns only whole, verified entries.
-fn list_entries(memory: &dyn Memory, piece: Piece, entries: &mut Vec<FetchedEntry>) {
-    let bytes = memory.piece(piece);
+fn list_entries(piece: Piece, bytes: &[u8], entries: &mut Vec<FetchedEntry>) {
     let mut at = 0;
-    while let Some(Ok(header)) = bytes.get(at..).map(EntryHeader::decode) {
+    while let Some(Ok(header)) = bytes.get(at..).map(EntryHeader::decode_verified) {
         let range = header.kafka_range();
         let batch = Piece::new(piece.slot, piece.start as usize + at + range.start, range.len());
         let entry_bytes = header.entry_bytes();

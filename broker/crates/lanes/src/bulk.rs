@@ -73,6 +73,11 @@ impl QuietProducers {
         for quiet in self.0.iter_mut().filter(|quiet| quiet.origin == Origin::of(caller)) {
             quiet.expected_until = now;
         }
+        self.is_any_expected(now)
+    }
+
+    #[inline]
+    pub fn is_any_expected(&self, now: Monotonic) -> bool {
         self.0.iter().any(|quiet| now < quiet.expected_until)
     }
 }

@@ -81,6 +81,10 @@ impl Lanes {
         &mut self.quiet_producers
     }
 
+    pub fn expects_quiet_producer(&self, now: Monotonic) -> bool {
+        self.quiet_producers.is_any_expected(now)
+    }
+
     #[expect(clippy::len_without_is_empty, reason = "no caller asks")]
     pub fn len(&self) -> usize {
         self.list.len()

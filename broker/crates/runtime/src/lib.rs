@@ -19,6 +19,7 @@
 mod buffer;
 mod executor;
 mod file;
+pub mod huge_pages;
 mod net;
 mod park_guard;
 mod poller;

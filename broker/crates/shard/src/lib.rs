@@ -49,7 +49,7 @@ use std::sync::Arc;
 pub use corelog_api::{Volume, audit};
 use corelog_base::io::memory::Memory;
 use corelog_base::io::random::Random;
-use corelog_base::io::time::Now;
+use corelog_base::io::time::{Monotonic, Now};
 use corelog_controller::view::View;
 use corelog_protocol::ids::LaneId;
 pub use corelog_step::config::{FirstAdmin, KafkaSettings, SecurityConfig, ShardConfig};
@@ -157,6 +157,11 @@ impl Shard {
     ) -> impl Iterator<Item = (LaneId, corelog_protocol::ids::Lsn)> + '_ {
         let data = self.state.lanes().iter().filter(|lane| lane.id() != LaneId::METADATA);
         data.map(|lane| (lane.id(), lane.log().commit_index()))
+    }
+
+    /// Whether a producer that sends little has recently waited for an fsync on this shard.
+    pub fn expects_quiet_producer(&self, now: Monotonic) -> bool {
+        self.state.lanes().expects_quiet_producer(now)
     }
 
     /// True if no request is in flight.

@@ -20,6 +20,8 @@ use corelog_protocol::pool::ShardLayout;
 use corelog_protocol::scram::Verifier;
 use corelog_protocol::secret::Secret;
 
+use crate::admission::admitted_bytes;
+
 /// A shard's settings. This is a plain list, hence the many fields.
 #[derive(Clone, Debug)]
 pub struct ShardConfig {
@@ -226,13 +228,24 @@ impl ShardConfig {
         self.cluster_brokers.len() >= 3 || self.is_clustered() && self.accepts_lost_files
     }
 
-    /// The part of the budget that determines the size of caches, work tables and per-connection limits.
+    /// The part of the budget that determines the size of work tables, per-connection limits and each lane's own cache.
     ///
-    /// It is the same for all default budgets from 256 MiB to 4 GiB. A larger tail cache makes writes slower (decision
-    /// 5), and dropping a larger table makes a step longer.
+    /// It is the same for all default budgets from 256 MiB to 4 GiB, because dropping a larger table makes a step longer.
     #[inline]
     pub fn working_bytes(&self) -> usize {
         limits::SHARD_MEMORY_BYTES_DEFAULT.clamp(self.memory_bytes / 16, self.memory_bytes)
+    }
+
+    /// The tail caches keep surplus write groups only while the shard uses at most this many bytes. The limit is half of
+    /// the memory that clients can fill.
+    ///
+    /// The other half is kept for one step's requests. It can hold three copies of the largest batch that any topic may
+    /// allow. The surplus therefore never causes a batch to be refused. If a shard's budget is small relative to its
+    /// frame size, the shard lends less.
+    #[inline]
+    pub fn caching_bytes_max(&self) -> usize {
+        let admitted = admitted_bytes(self.memory_bytes);
+        (admitted / 2).min(admitted.saturating_sub(4 * self.frame_bytes_max))
     }
 
     /// Checks all limits. The error describes the first violation for the operator.

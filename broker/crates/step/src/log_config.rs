@@ -61,8 +61,8 @@ pub fn log_config(
         configured => counts.led.max(configured as usize),
     };
     let lanes = counts.hosted.max(led_lanes) as u64;
-    // The tail cache is small, so that its buffers are reused while they are still in the CPU's cache and in the memory
-    // that is registered with the kernel. A consumer at the end of the log needs only milliseconds of it.
+    // The lane's own part of the tail cache stays when memory is short. A consumer at the end of the log needs only
+    // milliseconds of it.
     config.tail_cache_bytes = match is_metadata {
         true => 0,
         false => (shard.working_bytes() / 32 / lanes as usize).max(4 * BLOCK_BYTES),

@@ -21,6 +21,8 @@ const GROUP_PARTITIONS_DEFAULT: u64 = 200;
 const COORDINATORS_MAX: u64 = 16;
 /// Memory for the buffers of a busy connection.
 const CONNECTION_BYTES: u64 = 64 << 10;
+/// Age at which records leave the tail cache.
+const CACHE_SECONDS_MAX: u64 = 15 * 60;
 /// The default of `network.connections_max`.
 const CONNECTIONS_DEFAULT: u64 = 10_000;
 
@@ -49,6 +51,15 @@ impl Planner<'_> {
         );
         document.number("shard_bytes", budget, &reason);
         document.summary.push(format!("Memory of each shard: {reason}"));
+
+        // The cache may take three eighths of the budget, and its buffers are about two thirds full.
+        let workload = self.inputs.workload;
+        let cached_bytes = budget * self.shards() / 4;
+        let seconds = cached_bytes / workload.rate().saturating_mul(workload.record_bytes).max(1);
+        document.summary.push(format!(
+            "Tail cache: consumers that are up to {} s behind need no disk read.",
+            seconds.min(CACHE_SECONDS_MAX)
+        ));
 
         if needed > budget {
             document.warn(&format!(

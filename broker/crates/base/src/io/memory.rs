@@ -71,6 +71,13 @@ impl LentRange {
     }
 }
 
+/// The host's spare memory that a pool may use for cached slots, in addition to the budget.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Spare {
+    pub used_bytes: usize,
+    pub free_bytes: usize,
+}
+
 /// The pool as a state machine sees it. The driver implements it with DMA buffers, and the simulator implements it with
 /// plain vectors.
 pub trait Memory {
@@ -113,8 +120,21 @@ pub trait Memory {
     /// Releases a reference. Releasing the last reference frees the slot.
     fn release(&mut self, slot: Slot);
 
-    /// Total size of all slots that are still referenced, in bytes.
+    /// Total size of all slots that are still referenced, in bytes, without those that are in the host's spare memory.
     fn used_bytes(&self) -> usize;
+
+    /// Lets the pool count this slot of a tail cache against the host's spare memory instead of the budget. The mark
+    /// lasts until the slot is freed, so a slow reader that pins an evicted slot takes no memory from other clients.
+    fn mark_cached(&mut self, _slot: Slot) {}
+
+    fn spare(&self) -> Spare {
+        Spare::default()
+    }
+
+    /// Whether the tail caches should free their oldest slots for reuse, because the pool has no other memory ready.
+    fn needs_cached_slots(&self) -> bool {
+        false
+    }
 
     /// Returns a copy of `bytes` in a new slot. The caller owns its reference.
     fn copy_in(&mut self, bytes: &[u8]) -> Piece {
@@ -147,4 +167,21 @@ impl dyn Memory + '_ {
 /// than half a slot and keeps the number of free lists small.
 pub const fn slot_bytes(bytes: usize) -> usize {
     if bytes <= SLOT_BYTES_MIN { SLOT_BYTES_MIN } else { bytes.next_power_of_two() }
+}
+
+/// Loads scattered ranges into the CPU's cache. These loads overlap, whereas code that works on one range after the other
+/// waits for the memory each time.
+#[inline]
+pub fn preload<'a>(ranges: impl IntoIterator<Item = &'a [u8]>) {
+    const CACHE_LINE_BYTES: usize = 64;
+    let mut sum = 0;
+    for range in ranges {
+        let mut at = 0;
+        while let Some(byte) = range.get(at) {
+            sum ^= byte;
+            at += CACHE_LINE_BYTES;
+        }
+        sum ^= range.last().unwrap_or(&0);
+    }
+    std::hint::black_box(sum);
 }

@@ -19,7 +19,6 @@ use corelog_kafka::{
 };
 use corelog_protocol::frame::FrameKind;
 use corelog_step::Cx;
-use corelog_step::admission::Line;
 
 use super::session::Wait;
 use super::session::table::Sessions;
@@ -31,12 +30,6 @@ const _: () = assert!(FrameKind::from_wire(TICKET_TAG).is_none());
 /// Each request begins with its length, and then its API key.
 pub(super) const LENGTH_BYTES: usize = 4;
 pub(super) const START_BYTES: usize = LENGTH_BYTES + 2;
-
-/// A stored batch up to this size is copied into the response, because one system call can send only 64 pieces.
-const COPIED_BATCH_BYTES_MAX: u32 = 8 << 10;
-/// Limit on the total size of the small batches that are copied into one response. Beyond this size, copying costs more
-/// than the extra system calls.
-const COPIED_BYTES_MAX: u32 = 1 << 20;
 
 const NO_ROOM: &str =
     "its share of the shard's memory has no room for the request: see `corelog clients`";
@@ -185,27 +178,13 @@ pub(super) fn continue_reading(cx: &Cx<'_>, sessions: &mut Sessions, conn: Conn)
 
 /// Queues a response. Takes a new buffer reference for each stored batch in the response.
 fn send_response(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn, response: &Encoded) {
-    // Check the memory again before copying. One commit can complete hundreds of fetches in a single step, and all of
-    // those fetches were admitted before any batches were copied.
-    let lens = response.batches.iter().map(|(_, batch)| batch.len);
-    let copied_bytes: u32 = lens.filter(|len| *len <= COPIED_BATCH_BYTES_MAX).sum();
-    let may_copy = (1..=COPIED_BYTES_MAX).contains(&copied_bytes)
-        && cx.room_below(Line::Shares) > copied_bytes as usize + cx.config.memory_bytes / 8;
     let Some(outgoing) = sessions.outgoing(cx, conn) else { return };
-    let mut gathered = Vec::new();
     let mut sent = 0;
     for &(position, batch) in &response.batches {
-        gathered.extend_from_slice(&response.bytes[sent..position]);
+        outgoing.copy_in(cx.memory, &response.bytes[sent..position]);
         sent = position;
-        if may_copy && batch.len <= COPIED_BATCH_BYTES_MAX {
-            gathered.extend_from_slice(cx.memory.piece(batch));
-        } else {
-            outgoing.copy_in(cx.memory, &gathered);
-            gathered.clear();
-            cx.memory.retain(batch.slot);
-            outgoing.payload(cx.memory, batch);
-        }
+        cx.memory.retain(batch.slot);
+        outgoing.payload(cx.memory, batch);
     }
-    outgoing.copy_in(cx.memory, &gathered);
     outgoing.copy_in(cx.memory, &response.bytes[sent..]);
 }

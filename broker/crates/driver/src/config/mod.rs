@@ -120,7 +120,7 @@ pub enum LogFormat {
 #[serde(default, deny_unknown_fields)]
 pub struct MemorySettings {
     /// Each shard's total memory budget for buffers, requests, groups and queues. If 0, the shards split a quarter of
-    /// the host's or cgroup's memory.
+    /// the host's or cgroup's memory, and their tail caches also use memory that is spare.
     pub shard_bytes: u64,
     /// The most memory that one shard's buffers may register with io_uring.
     pub io_bytes: u64,

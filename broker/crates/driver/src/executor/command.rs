@@ -21,6 +21,7 @@ use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::HealthReply;
 
 use super::counters::ShardCounters;
+use super::spare_memory::Offer;
 use crate::disk::file_watch::NamedFile;
 use crate::net::accept::Protocol;
 use crate::net::connections::Stream;
@@ -56,6 +57,7 @@ pub enum Command {
     PermitFounding,
     ClockAhead(std::time::Duration),
     Delays(crate::Delays),
+    SpareMemoryMeasured(Offer),
     /// Free bytes of each data directory.
     SpaceMeasured(Vec<corelog_shard::event::DirectoryMeasure>),
     /// Asks for the open files whose paths are due for a check. The reply echoes the number in this command.

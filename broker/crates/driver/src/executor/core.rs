@@ -70,6 +70,8 @@ pub struct Inner {
     pub receive: Slot,
     /// The buffer into which all TLS connections receive their ciphertext.
     pub ciphertext: Box<[u8; CIPHERTEXT_BYTES]>,
+    /// The buffer in which a send joins many small pieces.
+    pub gathered: Vec<u8>,
     /// The handle to the handshake thread. Present if the broker has a cluster key, in which case every connection goes
     /// through that thread.
     pub gate: Option<GateHandle>,
@@ -122,7 +124,11 @@ impl Core {
     ) -> Rc<Self> {
         let mut memory = DmaMemory::new();
         if let Some(config) = machine.as_shard().map(|shard| shard.config()) {
-            memory.set_process_budget(config.memory_bytes.saturating_mul(config.shards.into()));
+            memory.set_budget(
+                config.memory_bytes,
+                config.caching_bytes_max(),
+                config.shards.into(),
+            );
         }
 
         let receive = memory.allocate(RECEIVE_BYTES);
@@ -132,6 +138,7 @@ impl Core {
                 memory,
                 receive,
                 ciphertext: Box::new([0; CIPHERTEXT_BYTES]),
+                gathered: Vec::new(),
                 gate,
                 helper: Some(helper),
                 bucket: None,
@@ -159,12 +166,15 @@ impl Core {
 
     /// Gives access to the state. `act` is synchronous, so the borrow cannot last across an await.
     pub fn with<R>(&self, act: impl FnOnce(&mut Inner) -> R) -> R {
-        act(&mut self.inner.borrow_mut())
+        let mut inner = self.inner.borrow_mut();
+        let result = act(&mut inner);
+        inner.mailbox.wake_recipients();
+        result
     }
 
     /// Delivers one event, followed by all events that result from it immediately.
     pub fn deliver(&self, event: Event) {
-        self.inner.borrow_mut().deliver(event);
+        self.with(|inner| inner.deliver(event));
     }
 
     pub fn life(&self) -> Life {
@@ -183,6 +193,12 @@ impl Inner {
             life if life != known => Poll::Ready(life),
             _ => self.lifecycle.task.wait(cx),
         }
+    }
+
+    /// Whether the shard has no producer that waits for each of its small records.
+    pub fn is_only_bulk_expected(&mut self) -> bool {
+        let now = self.schedule.now().monotonic;
+        self.machine.as_shard().is_some_and(|shard| !shard.expects_quiet_producer(now))
     }
 
     /// Calls `visit` with each counter of the shard and of the driver, in a fixed order.

@@ -53,6 +53,7 @@ pub async fn run(core: Rc<Core>) {
         if core.with(|inner| inner.life() == Life::Dead && inner.disks.in_flight() == 0) {
             return;
         }
+        core.with(|inner| inner.memory.free_excess());
         is_busy = !are_tasks_idle || core.with(|inner| inner.has_work());
         core.with(|inner| {
             inner.counters.loop_passes += 1;
@@ -134,5 +135,6 @@ impl Inner {
         self.schedule.is_turn_requested()
             || self.connections.has_ready()
             || self.mailbox.may_have_mail()
+            || self.memory.has_excess()
     }
 }

@@ -34,6 +34,8 @@ pub struct Mailbox {
     /// Whether messages may be waiting. The flag is set on each signal, and is cleared when the mailbox turns out to be
     /// empty.
     may_have_mail: bool,
+    /// The shards that have got a message, and that this shard has yet to signal.
+    to_wake: Vec<usize>,
 }
 
 struct Recipient {
@@ -63,6 +65,7 @@ impl Mailbox {
             incoming,
             recipients: Arc::clone(&recipients),
             may_have_mail: false,
+            to_wake: Vec::new(),
         });
         Ok(mailboxes.collect())
     }
@@ -72,13 +75,23 @@ impl Mailbox {
         self.own().signal.as_fd()
     }
 
-    /// Sends a message without waiting. No message is dropped while both shards are running.
-    pub fn send(&self, to: usize, mail: Mail) {
-        let recipient = &self.recipients[to];
-        let is_running = recipient.sender.send((self.shard, mail)).is_ok();
-        if is_running && !recipient.is_signaled.swap(true, Ordering::SeqCst) {
-            // This fails only after 2^64 signals.
-            _ = rustix::io::write(&recipient.signal, &1_u64.to_ne_bytes());
+    /// Sends a message without waiting. No message is dropped while both shards are running. The recipient may sleep
+    /// until [`Self::wake_recipients`], so that one wake-up serves all messages of a read.
+    pub fn send(&mut self, to: usize, mail: Mail) {
+        let is_running = self.recipients[to].sender.send((self.shard, mail)).is_ok();
+        if is_running && self.to_wake.last() != Some(&to) {
+            self.to_wake.push(to);
+        }
+    }
+
+    #[inline]
+    pub fn wake_recipients(&mut self) {
+        while let Some(to) = self.to_wake.pop() {
+            let recipient = &self.recipients[to];
+            if !recipient.is_signaled.swap(true, Ordering::SeqCst) {
+                // This fails only after 2^64 signals.
+                _ = rustix::io::write(&recipient.signal, &1_u64.to_ne_bytes());
+            }
         }
     }
 
@@ -121,10 +134,13 @@ mod tests {
         const COUNT: usize = 20_000;
         let mut senders = Mailbox::connect_all(3).unwrap();
         let mut recipient = senders.pop().unwrap();
-        for sender in senders {
+        for mut sender in senders {
             let numbered = |bytes| Mail::Message(Box::new(ShardMessage::ReplyTaken { bytes }));
             std::thread::spawn(move || {
-                (0..COUNT).for_each(|number| sender.send(2, numbered(number)))
+                for number in 0..COUNT {
+                    sender.send(2, numbered(number));
+                    sender.wake_recipients();
+                }
             });
         }
 

@@ -1,15 +1,19 @@
 //! The pool of buffers that the state machines borrow: DMA memory in power-of-two size classes, each with a free list.
 //!
 //! A freed buffer stays in its free list until it has been unused for a long time, or until the idle buffers together
-//! exceed `IDLE_BYTES_MAX`.
+//! exceed `IDLE_BYTES_MAX`. A lane that closes can release gigabytes in one step, so the excess is freed in portions.
 //!
 //! A slot keeps the vector in which bytes arrived from another shard, so that they reach the socket without a copy.
 
-use corelog_base::io::memory::{LentRange, Memory, Piece, Slot, slot_bytes};
+use std::time::Duration;
+
+use corelog_base::io::memory::{LentRange, Memory, Piece, Slot, Spare, slot_bytes};
 use corelog_base::limits::SLOT_BYTES_MIN;
 use corelog_runtime::Buffer;
 
+use super::cache_growth::CacheGrowth;
 use super::heap;
+use super::spare_memory::{Offer, SpareMemory};
 
 /// The limit on idle bytes across all size classes. The memory budget does not count idle bytes, so they must stay
 /// small relative to the budget.
@@ -17,6 +21,8 @@ const IDLE_BYTES_MAX: usize = 24 << 20;
 /// One call to [`DmaMemory::free_unused`] frees up to this many bytes from each class, or a single block if the block
 /// is larger. This limit keeps the call short.
 const FREED_BYTES_MAX: usize = 1 << 20;
+/// The excess of idle bytes that one pass of the event loop frees. That takes about 0.2 ms.
+const EXCESS_BYTES_PER_PASS: usize = 8 << 20;
 /// A new block of at least this size is unlikely to fit into a hole in the heap, so it makes the process grow.
 const LARGE_BLOCK_BYTES: usize = 4 << 20;
 
@@ -47,6 +53,8 @@ struct SlotState {
     generation: u32,
     references: u32,
     lent: LentRange,
+    /// See [`Memory::mark_cached`].
+    is_cached: bool,
 }
 
 /// The pool of one shard.
@@ -55,6 +63,12 @@ pub struct DmaMemory {
     free_slots: Vec<u32>,
     idle: IdleBlocks,
     used_bytes: usize,
+    spare: SpareMemory,
+    growth: CacheGrowth,
+    /// See `ShardConfig::caching_bytes_max`.
+    caching_bytes_max: usize,
+    /// The broker's number of shards.
+    shards: usize,
 }
 
 /// Blocks that no slot uses, by size class.
@@ -63,7 +77,7 @@ struct IdleBlocks {
     classes: Vec<FreeList>,
     /// The total size of the idle blocks in all classes.
     bytes: usize,
-    /// See [`DmaMemory::set_process_budget`]. Without a budget, the pool never trims the heap.
+    /// See [`DmaMemory::set_budget`]. Without a budget, the pool never trims the heap.
     process_budget_bytes: Option<usize>,
 }
 
@@ -103,6 +117,7 @@ impl IdleBlocks {
         }
 
         let Some(block) = self.classes[class].pop() else {
+            self.free_excess(bytes);
             if bytes >= LARGE_BLOCK_BYTES
                 && let Some(budget_bytes) = self.process_budget_bytes
             {
@@ -119,10 +134,14 @@ impl IdleBlocks {
         let Contents::Block(block) = contents else { return };
         self.bytes += block.len();
         self.classes[class_of(block.len())].blocks.push(block);
+    }
 
+    /// Frees about `bytes_max` of the blocks that exceed the limit.
+    fn free_excess(&mut self, bytes_max: usize) {
         // Evict from the fullest class, so that blocks from an earlier workload cannot crowd out those of the current
         // one.
-        while self.bytes > IDLE_BYTES_MAX
+        let kept_bytes = self.bytes.saturating_sub(bytes_max).max(IDLE_BYTES_MAX);
+        while self.bytes > kept_bytes
             && let Some(fullest) = self.classes.iter_mut().max_by_key(|class| class.bytes())
             && let Some(block) = fullest.pop()
         {
@@ -164,13 +183,44 @@ impl DmaMemory {
             free_slots: Vec::new(),
             idle: IdleBlocks::default(),
             used_bytes: 0,
+            spare: SpareMemory::default(),
+            growth: CacheGrowth::default(),
+            caching_bytes_max: 0,
+            shards: 1,
         }
     }
 
-    /// Sets the sum of all shards' budgets. If the process is larger, the pool trims the heap before it allocates a
-    /// large block.
-    pub fn set_process_budget(&mut self, bytes: usize) {
-        self.idle.process_budget_bytes = Some(bytes);
+    /// Sets the budget of each of the broker's shards. If the process is larger than their sum and their spare memory,
+    /// the pool trims the heap before it allocates a large block.
+    pub fn set_budget(&mut self, shard_bytes: usize, caching_bytes_max: usize, shards: usize) {
+        self.spare = SpareMemory::beside(shard_bytes);
+        (self.caching_bytes_max, self.shards) = (caching_bytes_max, shards);
+        self.on_sample(Duration::ZERO);
+    }
+
+    pub fn accept(&mut self, offer: Offer) {
+        self.spare.accept(offer);
+    }
+
+    /// Called ten times a second, with the time for which the shard was idle since the last call.
+    pub fn on_sample(&mut self, idle: Duration) {
+        self.spare.on_sample();
+        let room =
+            (self.caching_bytes_max + self.spare.free_bytes()).saturating_sub(self.used_bytes());
+        self.growth.on_sample(self.spare.cached_bytes, room, idle);
+
+        let process_bytes = self.spare.total_bytes_max().saturating_mul(self.shards);
+        self.idle.process_budget_bytes = (process_bytes > 0).then_some(process_bytes);
+    }
+
+    #[inline]
+    pub fn has_excess(&self) -> bool {
+        self.idle.bytes > IDLE_BYTES_MAX
+    }
+
+    /// Frees some of the idle blocks that exceed the limit.
+    pub fn free_excess(&mut self) {
+        self.idle.free_excess(EXCESS_BYTES_PER_PASS);
     }
 
     /// Frees some of the blocks that have been idle since the last call. Otherwise each class would keep the blocks
@@ -189,6 +239,7 @@ impl DmaMemory {
                 generation: 0,
                 references: 0,
                 lent: LentRange::default(),
+                is_cached: false,
             });
             u32::try_from(self.slots.len() - 1).expect("fewer than 4 billion slots")
         });
@@ -335,6 +386,9 @@ impl Memory for DmaMemory {
         state.generation = state.generation.wrapping_add(1);
         let (contents, capacity) =
             (std::mem::replace(&mut state.contents, Contents::None), state.capacity);
+        if std::mem::take(&mut state.is_cached) {
+            self.spare.cached_bytes -= capacity;
+        }
         self.used_bytes -= capacity;
         self.idle.put(contents);
         self.free_slots.push(slot.index);
@@ -342,12 +396,31 @@ impl Memory for DmaMemory {
 
     #[inline]
     fn used_bytes(&self) -> usize {
-        self.used_bytes
+        self.used_bytes - self.spare.used_bytes()
+    }
+
+    fn mark_cached(&mut self, slot: Slot) {
+        if !std::mem::replace(&mut self.state_mut(slot).is_cached, true) {
+            self.spare.cached_bytes += self.capacity(slot);
+            self.growth.on_cached(self.capacity(slot));
+        }
+    }
+
+    #[inline]
+    fn spare(&self) -> Spare {
+        Spare { used_bytes: self.spare.used_bytes(), free_bytes: self.spare.free_bytes() }
+    }
+
+    #[inline]
+    fn needs_cached_slots(&self) -> bool {
+        CacheGrowth::must_pause(self.spare.cached_bytes, self.idle.bytes)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use corelog_runtime::{huge_pages, sleep};
+
     use super::*;
     use crate::tests::{on_both_executors, on_threads};
 
@@ -395,6 +468,32 @@ mod tests {
     }
 
     #[test]
+    fn large_cache_reuses_its_slots_until_pages_are_prepared() {
+        on_both_executors(async || {
+            let mut memory = DmaMemory::new();
+            memory.set_budget(1 << 30, 384 << 20, 1);
+            let mut cached_mib = 0;
+            while !memory.needs_cached_slots() {
+                let slot = memory.allocate(1 << 20);
+                memory.mark_cached(slot);
+                cached_mib += 1;
+            }
+            assert_eq!(cached_mib, 49);
+
+            memory.on_sample(Duration::from_secs(600));
+            while !huge_pages::has_prepared(40 << 20) {
+                sleep(Duration::from_millis(1)).await;
+            }
+            assert!(!memory.needs_cached_slots());
+
+            // Requests take the rest of the cache's part of the budget.
+            let _held = [(); 21].map(|()| memory.allocate(16 << 20));
+            memory.on_sample(Duration::ZERO);
+            assert!(!huge_pages::has_prepared(8 << 20));
+        });
+    }
+
+    #[test]
     fn pool_shrinks_after_a_burst_to_the_blocks_of_the_steady_load() {
         on_both_executors(async || {
             let bytes = FREED_BYTES_MAX / 4;
@@ -417,6 +516,9 @@ mod tests {
             let burst = sizes.iter().flat_map(|&bytes| vec![bytes; IDLE_BYTES_MAX / bytes]);
             let slots: Vec<Slot> = burst.map(|bytes| memory.allocate(bytes)).collect();
             slots.into_iter().for_each(|slot| memory.release(slot));
+            while memory.has_excess() {
+                memory.free_excess();
+            }
 
             let kept = sizes.map(|bytes| memory.idle.classes[class_of(bytes)].bytes());
             assert!(kept.iter().sum::<usize>() <= IDLE_BYTES_MAX, "{kept:?}");
@@ -435,7 +537,7 @@ mod tests {
         // Only the first trim of a process is certain to happen, so this test runs on one executor.
         on_threads(async {
             let mut memory = DmaMemory::new();
-            memory.set_process_budget(1 << 20);
+            memory.set_budget(1 << 20, 0, 1);
 
             // Every eighth allocation stays alive, so that `free` cannot shrink the heap.
             let mut burst: Vec<Vec<u8>> =

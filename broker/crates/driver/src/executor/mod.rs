@@ -4,6 +4,7 @@
 //! and shutdown.
 
 pub(crate) mod bucket;
+mod cache_growth;
 pub(crate) mod clock;
 pub(crate) mod command;
 pub(crate) mod core;
@@ -18,6 +19,7 @@ pub(crate) mod mail;
 pub(crate) mod memory;
 pub(crate) mod schedule;
 pub(crate) mod shard_thread;
+pub mod spare_memory;
 mod step_timer;
 pub(crate) mod tasks;
 pub(crate) mod waiting;

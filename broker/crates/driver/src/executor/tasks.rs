@@ -137,6 +137,7 @@ fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
         Command::Exit => {}
         Command::Located(brokers) => core.deliver(Event::AddressesResolved { brokers }),
         Command::SpaceMeasured(directories) => core.deliver(Event::SpaceMeasured { directories }),
+        Command::SpareMemoryMeasured(offer) => core.with(|inner| inner.memory.accept(offer)),
         Command::ListFiles(index, reply) => {
             _ = reply.send((index, core.with(|inner| inner.disks.files_to_check())));
         }

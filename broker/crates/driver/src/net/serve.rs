@@ -20,7 +20,8 @@ use corelog_shard::event::{Accepted, Event};
 
 use super::accept::Protocol;
 use super::connections::{
-    Closing, Connection, Flushed, Reading, Received, Stream, TRANSFER_BYTES_MAX,
+    BULK_TRANSFER_BYTES_MAX, Closing, Connection, Flushed, Reading, Received, Stream,
+    TRANSFER_BYTES_MAX,
 };
 use super::readiness;
 use super::tls::is_still_trusted;
@@ -155,14 +156,25 @@ impl Inner {
         if bytes > TRANSFER_BYTES_MAX {
             self.connections.push_transfer(conn);
         } else {
-            self.flush(conn);
+            self.flush(conn, TRANSFER_BYTES_MAX);
         }
     }
 
-    fn flush(&mut self, conn: Conn) {
+    /// The most bytes that a large transfer may move before it yields.
+    fn transfer_bytes_max(&mut self) -> usize {
+        if self.is_only_bulk_expected() { BULK_TRANSFER_BYTES_MAX } else { TRANSFER_BYTES_MAX }
+    }
+
+    fn flush(&mut self, conn: Conn, bytes_max: usize) {
         let Some(connection) = self.connections.get(conn) else { return };
         let mut sent = 0;
-        match connection.flush(&mut self.memory, &mut sent, &mut self.counters.send_calls) {
+        match connection.flush(
+            &mut self.memory,
+            bytes_max,
+            &mut self.gathered,
+            &mut sent,
+            &mut self.counters.send_calls,
+        ) {
             Flushed::Empty => {}
             Flushed::Partly => self.connections.push_transfer(conn),
             Flushed::Blocked => self.counters.sends_blocked += 1,
@@ -192,7 +204,8 @@ impl Inner {
         }
         let Some(connection) = self.connections.get(conn) else { return };
         if connection.has_queue() && connection.closing != Closing::Now {
-            self.flush(conn);
+            let bytes_max = self.transfer_bytes_max();
+            self.flush(conn, bytes_max);
             self.deliver_pending();
         }
 
@@ -223,7 +236,10 @@ impl Inner {
             Reading::Shared => (self.receive, 0, RECEIVE_BYTES),
             Reading::Target(piece) => (piece.slot, piece.start as usize, piece.len as usize),
         };
-        let target = &mut self.memory.bytes_mut(slot)[start..start + len.min(TRANSFER_BYTES_MAX)];
+        let len = if len > TRANSFER_BYTES_MAX { len.min(self.transfer_bytes_max()) } else { len };
+
+        let Some(connection) = self.connections.get(conn) else { return };
+        let target = &mut self.memory.bytes_mut(slot)[start..start + len];
         let received = connection.read(target, &mut self.ciphertext);
         connection.count_buffers(&mut self.memory);
 

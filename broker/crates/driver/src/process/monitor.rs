@@ -25,6 +25,7 @@ use crate::Driver;
 use crate::config::Config;
 use crate::disk::throttling::ThrottleWatch;
 use crate::executor::command::{Command, ShardHandle};
+use crate::executor::spare_memory::Offer;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval used until the broker has caught up, so that it reports readiness promptly.
@@ -113,6 +114,8 @@ impl Monitor {
         let mut on_founded = marker::writer(config, broker.cluster());
         self.lock().shards.clone_from(&shards);
         self.lock().keyring = broker.keyring();
+        // A budget that the operator has set covers all of a shard's memory.
+        let uses_spare_memory = config.memory.shard_bytes == 0;
         let mut rounds = 0;
         let mut work = move || {
             // The first report needs an inventory. If a later inventory does not finish in time, it continues in the
@@ -121,7 +124,11 @@ impl Monitor {
             let has_inventory = is_due && (prepare_inventories(&shards, groups_max) || rounds == 0);
             let depth = if has_inventory { Depth::Inventory { groups_max } } else { Depth::Lanes };
 
-            let disk_faults = throttle_watch.sample(&Cgroup::of_this_process());
+            let cgroup = Cgroup::of_this_process();
+            if let Some(offer) = Offer::of(&cgroup, shards.len()).filter(|_| uses_spare_memory) {
+                shards.iter().for_each(|shard| shard.send(Command::SpareMemoryMeasured(offer)));
+            }
+            let disk_faults = throttle_watch.sample(&cgroup);
             let membership = self.run_round(&shards, depth, disk_faults);
             rounds += u64::from(membership.is_some() && has_inventory == is_due);
             if let Some(call) = on_founded.take_if(|_| !self.lock().view.state().lanes().is_empty())

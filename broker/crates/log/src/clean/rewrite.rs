@@ -214,6 +214,10 @@ impl Rewrite {
         self.can_continue().then(|| self.pace.resume_at())
     }
 
+    pub fn end_lsn(&self) -> Lsn {
+        self.run.lsns.end
+    }
+
     pub fn stage(&self) -> Stage {
         self.stage
     }

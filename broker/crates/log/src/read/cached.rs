@@ -25,10 +25,9 @@ pub fn read_partition(
     bytes_max: u32,
     pieces: &mut Vec<Piece>,
 ) -> u32 {
-    let first = partition.cached.partition_point(|entry| entry.next <= offsets.start);
     let mut bytes = 0;
     let mut run: Option<Piece> = None;
-    for entry in partition.cached.range(first..) {
+    for entry in partition.cached.after(|entry| entry.next <= offsets.start) {
         // The read stops before a batch that is marked as lost. The next read begins there, and the caller then reports
         // the loss.
         let is_enough = bytes > 0 && bytes + entry.len > bytes_max;

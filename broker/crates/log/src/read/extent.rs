@@ -29,8 +29,8 @@ impl BatchPosition {
 impl Reads {
     /// See [`crate::Log::position_of`].
     pub fn position_of(&self, writer: &Writer, partition: &Partition, base: Offset) -> Option<u32> {
-        if let Ok(at) = partition.cached.binary_search_by_key(&base, |entry| entry.base) {
-            let entry = &partition.cached[at];
+        let cached = partition.cached.after(|entry| entry.base < base).next();
+        if let Some(entry) = cached.filter(|entry| entry.base == base) {
             let (_, write_group_start) = writer.find(entry.write_group)?;
             return Some(write_group_start as u32 + entry.start);
         }

@@ -61,8 +61,9 @@ pub use timestamps::TimestampFilter;
 
 use crate::format::footer::IndexEntry;
 use crate::format::{WRITE_GROUPS_START, blocks};
+use crate::state::cached_batches::CachedEntry;
 use crate::state::clock;
-use crate::state::partitions::{CachedEntry, Partition, Partitions};
+use crate::state::partitions::{Partition, Partitions};
 use crate::state::tail::Tail;
 use crate::step::{
     Common, Io, LaneRead, Located, LogConfig, LogEvent, Lookup, Read, ReadId, Requester,
@@ -161,9 +162,7 @@ impl ReadContext<'_, '_> {
         partition: &'p Partition,
     ) -> impl Iterator<Item = &'p CachedEntry> + use<'p> {
         let first_unstored = self.writer.first_unstored();
-        partition
-            .cached
-            .range(partition.cached.partition_point(|entry| entry.write_group < first_unstored)..)
+        partition.cached.after(move |entry| entry.write_group < first_unstored)
     }
 
     /// End of the partition's committed offsets that a disk read can find.
@@ -349,8 +348,8 @@ impl Reads {
         }
 
         if cached.front().is_some_and(|oldest| oldest.base <= offset) {
-            let first = cached.partition_point(|entry| entry.next <= offset);
-            if let Some(lost) = cached.get(first).filter(|entry| entry.is_lost) {
+            let first = cached.after(|entry| entry.next <= offset).next();
+            if let Some(lost) = first.filter(|entry| entry.is_lost) {
                 return Read::MarkedLost { from: offset, to: lost.next.min(served_end) };
             }
             let offsets = offset..served_end;
@@ -415,10 +414,9 @@ impl Reads {
         if let Some(oldest) = partition.cached.front().filter(|_| steps.is_empty())
             && (oldest.time < time || oldest.base <= first)
         {
-            let found =
-                partition.cached.partition_point(|entry| entry.time < time || entry.next <= first);
-            let found =
-                partition.cached.get(found).filter(|entry| entry.base < partition.high_watermark);
+            let mut later =
+                partition.cached.after(|entry| entry.time < time || entry.next <= first);
+            let found = later.next().filter(|entry| entry.base < partition.high_watermark);
             return Lookup::Found(found.map(|entry| Located {
                 offset: entry.base.max(first),
                 append_time: Some(entry.time),

@@ -13,6 +13,7 @@
 //!
 //! Read `tail` and `partitions` first. Throughout, `at` is a partition's index in [`partitions::Partitions`].
 
+pub mod cached_batches;
 pub mod clock;
 pub mod epochs;
 pub mod owners;

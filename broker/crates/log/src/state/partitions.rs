@@ -3,30 +3,16 @@
 //! Each partition has an index in the list, called `at`, that stays the same until the partition is deleted and its
 //! data is gone. A new partition then takes over that index.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use crate::format::checkpoint::PartitionImage;
 use crate::format::tier::TierImage;
+use crate::state::cached_batches::CachedBatches;
 use crate::state::tail::Tail;
 use crate::step::{PartitionBounds, Retention, Tiering};
-
-/// A batch in the tail cache: its offsets from `base` up to `next`, and its location in a write group.
-#[derive(Clone, Copy, Debug)]
-pub struct CachedEntry {
-    pub base: Offset,
-    pub next: Offset,
-    /// Number of the write group.
-    pub write_group: u64,
-    /// Where the entry starts in the write group's slot.
-    pub start: u32,
-    pub len: u32,
-    pub time: i64,
-    /// Whether the body is lost on all replicas, so that only a placeholder remains.
-    pub is_lost: bool,
-}
 
 /// The partition's data in the active segment. If `stamp` differs from the active segment's stamp, the other fields are
 /// left over from an earlier segment and are invalid.
@@ -110,7 +96,7 @@ pub struct Partition {
     /// Stored bytes in all segments.
     pub bytes: u64,
     /// The partition's newest entries, which are in the tail cache. They are contiguous up to `next_offset`.
-    pub cached: VecDeque<CachedEntry>,
+    pub cached: CachedBatches,
     pub active: ActivePart,
     pub expiry: Expiry,
 }
@@ -300,7 +286,7 @@ impl Partitions {
                 partition.cached.is_empty() && partition.high_watermark >= partition.next_offset;
             if partition.is_gone() && is_unused && self.free.insert(at) {
                 self.by_id.remove(&partition.id);
-                partition.cached = VecDeque::new();
+                partition.cached = CachedBatches::default();
             }
         }
         while self.free.last().is_some_and(|at| *at as usize + 1 == self.list.len()) {

@@ -7,13 +7,9 @@ use corelog_base::io::time::Monotonic;
 
 use crate::Log;
 use crate::step::LogConfig;
+use crate::write::cache::PartitionEnd;
 
 impl Log {
-    /// Changes [`LogConfig::keeps_cache_surplus`](crate::LogConfig::keeps_cache_surplus).
-    pub fn keep_cache_surplus(&mut self, keeps: bool) {
-        self.common.config.keeps_cache_surplus = keeps;
-    }
-
     /// Bytes of pool slots that the tail cache holds.
     pub fn cached_bytes(&self) -> usize {
         self.writer.cache().bytes()
@@ -22,6 +18,28 @@ impl Log {
     /// Heap bytes of the lists that readers use to find cached batches.
     pub fn cache_list_bytes(&self) -> usize {
         self.writer.cache().list_bytes()
+    }
+
+    /// When the oldest write group in the tail cache was written.
+    pub fn oldest_cached(&self) -> Option<Monotonic> {
+        self.writer.cache().oldest().map(|oldest| oldest.written_at)
+    }
+
+    /// Whether the oldest write group in the tail cache is worth keeping. It is not if no consumer can read its records, or
+    /// if a running rewrite would evict it, together with all others in its range.
+    pub fn is_oldest_cached_useful(&self) -> bool {
+        let Some(oldest) = self.writer.cache().oldest() else { return false };
+        let is_readable = |end: &PartitionEnd| {
+            let partition = &self.partitions.list[end.at as usize];
+            !end.is_state && !partition.deleted && partition.log_start < end.next
+        };
+        self.cleaner.rewrite().is_none_or(|rewrite| rewrite.end_lsn() <= oldest.first_lsn)
+            && oldest.partition_ends.iter().any(is_readable)
+    }
+
+    /// When the latest records that have left the tail cache were written.
+    pub fn cache_evicted_until(&self) -> Option<Monotonic> {
+        self.writer.cache().evicted_until()
     }
 
     /// When the oldest write group in the tail cache was written, if that write group is surplus.

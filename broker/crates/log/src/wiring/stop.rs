@@ -6,6 +6,7 @@
 //! A log that has failed, or was never recovered, writes nothing and only closes its files.
 
 use crate::Log;
+use crate::state::cached_batches::CachedBatches;
 use crate::step::{Io, Phase};
 use crate::write::last_segment::LastSegment;
 
@@ -78,7 +79,7 @@ impl Log {
         self.writer.clear(io.memory);
         self.reads.clear(io.memory);
         for partition in &mut self.partitions.list {
-            partition.cached.clear();
+            partition.cached = CachedBatches::default();
         }
         if let Some(recovery) = self.recovery.take() {
             recovery.abandon(io.memory);

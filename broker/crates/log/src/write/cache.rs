@@ -13,7 +13,7 @@ use corelog_base::io::memory::{Memory, Slot};
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::{Lsn, Offset};
 
-use crate::state::partitions::CachedEntry;
+use crate::state::cached_batches::CachedEntry;
 
 /// Maximum number of emptied lists kept for reuse. The shard rarely evicts more than this many write groups at a time.
 const SPARE_LISTS_MAX: usize = 64;
@@ -61,6 +61,8 @@ pub struct TailCache {
     first: u64,
     bytes: usize,
     batches: usize,
+    /// When the latest evicted write group with records was written.
+    evicted_until: Option<Monotonic>,
     /// Emptied lists, for reuse.
     spare_lists: Vec<Vec<PartitionEnd>>,
 }
@@ -80,6 +82,14 @@ impl TailCache {
     pub fn oldest_surplus(&self, bytes_max: usize) -> Option<Monotonic> {
         let oldest = self.write_groups.front()?;
         (oldest.is_stored && self.bytes > bytes_max).then_some(oldest.written_at)
+    }
+
+    pub fn oldest(&self) -> Option<&CachedWriteGroup> {
+        self.write_groups.front()
+    }
+
+    pub fn evicted_until(&self) -> Option<Monotonic> {
+        self.evicted_until
     }
 
     /// Number of the next write group.
@@ -127,6 +137,9 @@ impl TailCache {
             return None;
         }
         let write_group = self.write_groups.pop_front()?;
+        if write_group.has_records() {
+            self.evicted_until = Some(write_group.written_at);
+        }
         self.first += 1;
         self.bytes -= write_group.capacity;
         self.batches -= write_group.partition_ends.len();

@@ -309,6 +309,7 @@ impl Writer {
 
         let now = io.now.monotonic;
         self.pipeline.push(group.number, file, tail.next_lsn, group.capacity, journaled);
+        io.memory.mark_cached(group.slot);
         self.cache.push(CachedWriteGroup {
             slot: group.slot,
             capacity: group.capacity,
@@ -469,13 +470,7 @@ impl Writer {
     ) {
         while let Some(group) = self.cache.evict_if(&is_due) {
             for end in &group.partition_ends {
-                let cached = &mut partitions.list[end.at as usize].cached;
-                cached.pop_front();
-                // Shrink the list, because otherwise each partition would permanently keep the capacity that its
-                // largest burst needed.
-                if cached.capacity() > 256 + 4 * cached.len() {
-                    cached.shrink_to(2 * cached.len());
-                }
+                partitions.list[end.at as usize].cached.pop_front();
             }
             memory.release(group.slot);
             self.cache.take_back(group.partition_ends);

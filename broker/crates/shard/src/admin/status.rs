@@ -46,7 +46,16 @@ impl Counters<'_> {
             "lanes_led",
             sum(|lane| (lane.id() != LaneId::METADATA && lane.read_error().is_none()).into()),
         );
-        visit("tail_cache_bytes", sum(|lane| lane.log().cached_bytes()));
+        let spare_bytes = cx.memory.spare().used_bytes as u64;
+        visit(
+            "tail_cache_bytes",
+            sum(|lane| lane.log().cached_bytes()).saturating_sub(spare_bytes),
+        );
+        visit("tail_cache_spare_bytes", spare_bytes);
+        let logs = || self.lanes.iter().filter(|lane| lane.id() != LaneId::METADATA).map(Lane::log);
+        let evicted = logs().filter_map(|log| log.cache_evicted_until()).max();
+        let cached_since = evicted.or_else(|| logs().filter_map(|log| log.oldest_cached()).min());
+        visit("tail_cache_us", cached_since.map_or(0, |since| (now - since).0 / 1_000));
         visit("batches_pending", sum(|lane| lane.pending().len()));
         visit("batches_waiting", sum(|lane| lane.waiting().len()));
         visit("partitions", self.partitions.count() as u64);

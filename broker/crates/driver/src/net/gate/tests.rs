@@ -20,7 +20,9 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use super::*;
 use crate::executor::command::{Command, CommandReceiver};
 use crate::executor::memory::DmaMemory;
-use crate::net::connections::{Closing, Connection, Connections, Flushed, Input, Received, Stream};
+use crate::net::connections::{
+    Closing, Connection, Connections, Flushed, Input, Received, Stream, TRANSFER_BYTES_MAX,
+};
 use crate::net::tls::CIPHERTEXT_BYTES;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -250,7 +252,10 @@ fn send_completes_when_the_kernel_has_its_ciphertext_and_buffers_count_until_the
         let pieces = [Piece::new(whole.slot, 0, 9), Piece::new(whole.slot, 9, data.len() - 9)];
         connection.enqueue(&pieces, &mut memory);
         let mut sent = 0;
-        assert_eq!(connection.flush(&mut memory, &mut sent, &mut 0), Flushed::Blocked);
+        assert_eq!(
+            connection.flush(&mut memory, TRANSFER_BYTES_MAX, &mut Vec::new(), &mut sent, &mut 0),
+            Flushed::Blocked
+        );
         assert_eq!(memory.used_bytes(), data.len() + (64 << 10));
         let reader = std::thread::spawn(move || {
             let mut received = Vec::new();
@@ -261,7 +266,7 @@ fn send_completes_when_the_kernel_has_its_ciphertext_and_buffers_count_until_the
             _ = poll(&mut [PollFd::new(&connection.socket, PollFlags::OUT)], None);
         };
         while matches!(
-            connection.flush(&mut memory, &mut sent, &mut 0),
+            connection.flush(&mut memory, TRANSFER_BYTES_MAX, &mut Vec::new(), &mut sent, &mut 0),
             Flushed::Blocked | Flushed::Partly
         ) {
             assert_eq!(sent, 0);

@@ -2,13 +2,16 @@
 
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
-use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::{QueueConfigure, QueueFetch, QueueFetchReply, QueueSettings};
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{
+    DeleteRecords, QueueConfigure, QueueFetch, QueueFetchReply, QueueSettings,
+};
 
 use super::data::{fetch_of, records};
 use super::world::{Client, World, batch};
 
 const MIB: usize = 1 << 20;
+const LONG_AGO: Nanos = Nanos::from_secs(16 * 60);
 
 /// One shard with two lanes. It may lend 12 MiB, and each lane has half a MiB of its own.
 struct Broker {
@@ -101,8 +104,20 @@ fn surplus_leaves_when_it_is_old() {
     broker.write(0, 20, 40);
     assert!(broker.used_bytes() >= 5 * MIB);
 
-    broker.world.pass(Nanos::from_secs(7));
+    broker.world.pass(LONG_AGO);
     assert!(broker.used_bytes() <= 3 * MIB);
+}
+
+#[test]
+fn surplus_leaves_when_its_records_are_trimmed() {
+    let mut broker = Broker::start(true);
+    broker.write(0, 40, 1);
+
+    let trim = DeleteRecords { partition: broker.partitions[0], before: Offset(30), timeout_ms: 0 };
+    broker.world.call(broker.client, 1, &trim);
+    broker.world.pass(Nanos::from_secs(3));
+    assert!(broker.used_bytes() <= 6 * MIB);
+    assert!(broker.is_read_from_memory(0, 30));
 }
 
 #[test]
@@ -113,7 +128,7 @@ fn leases_of_a_queue_do_not_stay_as_surplus() {
     let create = QueueConfigure { partition, queue: "q".into(), settings, ..Default::default() };
     broker.world.commit(broker.client, partition, &batch("job", 1_000));
     broker.world.call(broker.client, 1, &create);
-    broker.world.pass(Nanos::from_secs(7));
+    broker.world.pass(LONG_AGO);
     let before = broker.used_bytes();
 
     // Each lease is a one-block write group, so these take 4 MiB.
@@ -133,21 +148,16 @@ fn leases_of_a_queue_do_not_stay_as_surplus() {
 }
 
 #[test]
-fn caches_are_small_while_a_second_of_writes_would_not_fit() {
+fn cache_keeps_what_fits_although_a_second_of_writes_would_not() {
     let mut broker = Broker::start(true);
     broker.write(0, 150, 15);
-    assert!(broker.used_bytes() <= 3 * MIB);
-
-    broker.write(0, 40, 100);
-    assert!(broker.is_read_from_memory(0, 180));
+    assert!(broker.is_read_from_memory(0, 125));
 }
 
 #[test]
-fn burst_of_writes_touches_little_of_a_large_budget() {
-    let mut broker = Broker::with_budget(3_072 * MIB, true);
+fn consumer_that_is_minutes_behind_reads_from_a_large_budget() {
+    let mut broker = Broker::with_budget(1_024 * MIB, true);
     broker.write(0, 440, 1);
-    assert!(broker.used_bytes() <= 100 * MIB);
-
-    broker.world.pass(Nanos::from_secs(7));
-    assert!(broker.used_bytes() <= 8 * MIB);
+    broker.world.pass(Nanos::from_secs(10 * 60));
+    assert!(broker.is_read_from_memory(0, 0));
 }

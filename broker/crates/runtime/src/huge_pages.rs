@@ -1,0 +1,183 @@
+//! Memory on transparent huge pages, for the buffers of write groups, large batches and disk reads.
+//!
+//! Direct I/O pins each page of a buffer and hands it to the device separately, and the tail cache cycles through
+//! gigabytes of such buffers. A huge page replaces 512 of these steps, and as many page faults and TLB entries. If the
+//! kernel has no huge page, it uses ordinary pages.
+//!
+//! Each thread cuts its buffers from mapped regions, in order, and unmaps a buffer when it is freed. The first touch of a
+//! huge page takes from 0.1 ms to several ms, if a hypervisor has to provide the memory. So a thread that expects to
+//! need many pages lets its pool touch them in advance, with [`prepare`].
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::ptr::{self, NonNull};
+
+use libc::{MAP_ANONYMOUS, MAP_PRIVATE, PROT_READ, PROT_WRITE};
+
+use crate::spawn_blocking;
+
+/// Smaller buffers come and go too often to be mapped, and a shard with little traffic needs no larger ones.
+const BUFFER_BYTES_MIN: usize = 256 << 10;
+/// Size of a huge page on x86-64, and on ARM with pages of 4 KiB.
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+/// A process may have only 65,530 mappings by default, so a region holds many buffers.
+const REGION_BYTES: usize = 64 << 20;
+
+thread_local! {
+    static REGIONS: RefCell<VecDeque<Region>> = const { RefCell::new(VecDeque::new()) };
+}
+
+/// The addresses of a mapping that no buffer has got yet. Those below `prepared_end` are resident.
+struct Region {
+    start: usize,
+    prepared_end: usize,
+    end: usize,
+}
+
+/// Whether [`allocate`] accepts this length.
+pub(crate) fn suits(len: usize) -> bool {
+    len.is_multiple_of(BUFFER_BYTES_MIN) && len <= HUGE_PAGE_BYTES
+}
+
+/// Returns `len` zeroed bytes, or `None` if the kernel refuses to map more.
+pub(crate) fn allocate(len: usize) -> Option<NonNull<u8>> {
+    assert!(suits(len));
+    REGIONS.with_borrow_mut(|regions| {
+        regions.pop_front_if(|region| region.end - region.start < len);
+        if regions.is_empty() {
+            regions.push_back(Region::map()?);
+        }
+        let region = regions.front_mut()?;
+        region.start += len;
+        region.prepared_end = region.prepared_end.max(region.start);
+        NonNull::new(ptr::with_exposed_provenance_mut(region.start - len))
+    })
+}
+
+/// # Safety
+/// The bytes must come from [`allocate`], and must not be used again.
+pub(crate) unsafe fn free(start: *mut u8, len: usize) {
+    // SAFETY: the caller gives up these pages. Unmapping fails if the hole would exceed the limit on mappings, and then
+    // only the addresses stay in use.
+    unsafe {
+        if libc::munmap(start.cast(), len) != 0 {
+            libc::madvise(start.cast(), len, libc::MADV_DONTNEED);
+        }
+    }
+}
+
+/// Whether this thread can allocate this many bytes without a page fault.
+#[inline]
+pub fn has_prepared(bytes: usize) -> bool {
+    REGIONS.with_borrow(|regions| {
+        let mut sum = 0;
+        bytes == 0
+            || regions.iter().any(|region| {
+                sum += region.prepared_end - region.start;
+                sum >= bytes
+            })
+    })
+}
+
+/// Lets the thread pool touch the next huge page. Returns `None` if the kernel refuses to map more.
+pub async fn prepare() -> Option<()> {
+    let Range { start, end } = REGIONS.with_borrow_mut(|regions| {
+        if regions.back().is_none_or(|last| last.prepared_end == last.end) {
+            regions.push_back(Region::map()?);
+        }
+        let region = regions.iter().find(|region| region.prepared_end < region.end)?;
+        let page_end = (region.prepared_end + 1).next_multiple_of(HUGE_PAGE_BYTES);
+        Some(region.prepared_end..page_end.min(region.end))
+    })?;
+
+    spawn_blocking(move || {
+        // SAFETY: the advice changes no contents, so it is harmless if the addresses have been given out or unmapped in
+        // the meantime. If it fails, as before Linux 5.14, the first use touches the page.
+        unsafe {
+            let address = ptr::with_exposed_provenance_mut(start);
+            libc::madvise(address, end - start, libc::MADV_POPULATE_WRITE);
+        }
+    })
+    .await;
+    REGIONS.with_borrow_mut(|regions| {
+        for region in regions {
+            if (start..end).contains(&region.prepared_end) && end <= region.end {
+                region.prepared_end = end;
+            }
+        }
+    });
+    Some(())
+}
+
+/// Returns the last region to the kernel, with its prepared pages.
+pub fn release_region() {
+    REGIONS.with_borrow_mut(VecDeque::pop_back);
+}
+
+impl Region {
+    fn map() -> Option<Self> {
+        let (protection, flags) = (PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS);
+        // SAFETY: the kernel chooses addresses that nothing else uses.
+        let start = unsafe { libc::mmap(ptr::null_mut(), REGION_BYTES, protection, flags, -1, 0) };
+        if start == libc::MAP_FAILED {
+            return None;
+        }
+        // SAFETY: the advice changes no contents. It fails if the kernel was built without huge pages.
+        unsafe { libc::madvise(start, REGION_BYTES, libc::MADV_HUGEPAGE) };
+        prefer_own_node(start);
+
+        let start = start.expose_provenance();
+        Some(Self { start, prepared_end: start, end: start + REGION_BYTES })
+    }
+}
+
+/// Places a region on the calling thread's NUMA node, whichever thread touches it. If that fails, as in most containers,
+/// the pages are on the node of the thread that touches them.
+fn prefer_own_node(region: *mut libc::c_void) {
+    let mut node = 0_u32;
+    // SAFETY: the first call writes one integer, and the second reads one word and changes no contents.
+    unsafe {
+        libc::syscall(libc::SYS_getcpu, 0_usize, &raw mut node, 0_usize);
+        let nodes = 1_u64.unbounded_shl(node);
+        let mode = libc::c_long::from(libc::MPOL_PREFERRED);
+        libc::syscall(
+            libc::SYS_mbind,
+            region,
+            REGION_BYTES,
+            mode,
+            &raw const nodes,
+            65_usize,
+            0_usize,
+        );
+    }
+}
+
+impl Drop for Region {
+    fn drop(&mut self) {
+        if self.start < self.end {
+            // SAFETY: no buffer has got these bytes.
+            unsafe { free(ptr::with_exposed_provenance_mut(self.start), self.end - self.start) };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::Buffer;
+
+    #[test]
+    fn buffers_are_zeroed_and_keep_their_bytes_when_their_neighbours_are_freed() {
+        let lengths = [256 << 10, 2 << 20, 1 << 20].into_iter().cycle();
+        let mut buffers: Vec<_> = (1..=90).zip(lengths.map(Buffer::new)).collect();
+        for (number, buffer) in &mut buffers {
+            assert!(**buffer == *vec![0; buffer.len()]);
+            buffer.fill(*number);
+        }
+
+        buffers.retain(|(number, _)| number % 2 == 0);
+        for (number, buffer) in buffers {
+            assert!(*buffer == *vec![number; buffer.len()]);
+        }
+    }
+}
