@@ -17,6 +17,8 @@ const SURPLUS_AGE_MAX: Nanos = Nanos::from_secs(15 * 60);
 /// shard still has about twenty steps a second.
 const EXPIRED_AT_ONCE_MAX: usize = 32;
 const EXPIRE_EVERY: Nanos = Nanos::from_millis(5);
+/// One step evicts at most this much, even if readers pin the evicted buffers. It is more than a step allocates.
+const EVICTED_BYTES_MAX: usize = 128 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct CacheLoan {
@@ -48,11 +50,14 @@ impl CacheLoan {
             self.expire(cx, lanes);
         }
 
-        while self.is_too_large(cx) {
+        let mut bytes_left = EVICTED_BYTES_MAX;
+        while bytes_left > 0 && self.is_too_large(cx) {
             let caches = self.caches.iter().enumerate();
             let oldest = caches.filter_map(|(at, cache)| Some((cache.oldest_surplus?, at))).min();
             let Some((written_at, at)) = oldest else { break };
+            let bytes_before = lanes[at].log().cached_bytes();
             self.evict(cx, lanes, at, written_at);
+            bytes_left = bytes_left.saturating_sub(bytes_before - lanes[at].log().cached_bytes());
         }
     }
 

@@ -41,6 +41,7 @@ impl ReadAheadLoan {
             lane.log().cached_bytes().saturating_sub(lane.log().config().tail_cache_bytes)
         };
         let surplus_bytes: usize = lanes.iter().map(surplus_of).sum();
+        let surplus_bytes = surplus_bytes.saturating_sub(cx.memory.spare().used_bytes);
         let in_budget = (used_bytes_max(cx.config) + surplus_bytes).saturating_sub(cx.used_bytes());
 
         in_read_ahead.min(in_budget).saturating_sub(promised_bytes) / 2

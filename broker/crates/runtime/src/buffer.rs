@@ -6,8 +6,9 @@ use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
 use std::rc::Rc;
 
+use crate::Reactor;
+use crate::huge_pages::{self, Mapping};
 use crate::ring::Ring;
-use crate::{Reactor, huge_pages};
 
 pub(crate) const ALIGNMENT_BYTES: usize = 4096;
 /// If a buffer's size is a multiple of this, the buffer's pages are mapped only on first use. Zeroing such a large
@@ -22,15 +23,10 @@ pub struct Buffer(Rc<Allocation>);
 struct Allocation {
     start: NonNull<u8>,
     layout: Layout,
-    source: Source,
+    /// The huge pages that hold the bytes. `None` for bytes on the heap.
+    mapping: Option<Rc<Mapping>>,
     /// The buffer's index in the ring's table, once the buffer is registered.
     ring_index: Cell<Option<u16>>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Source {
-    Heap,
-    HugePages,
 }
 
 impl Buffer {
@@ -41,16 +37,16 @@ impl Buffer {
     pub fn new(len: usize) -> Self {
         assert!(len > 0);
         let layout = Layout::from_size_align(len, ALIGNMENT_BYTES).expect("a length below 2^63");
-        let (start, source) = if huge_pages::suits(len) {
-            (huge_pages::allocate(len), Source::HugePages)
+        let (start, mapping) = if huge_pages::suits(len) {
+            huge_pages::allocate(len).unzip()
         } else {
             // SAFETY: the size is not zero.
             let start = NonNull::new(unsafe { alloc::alloc(layout) });
             // SAFETY: these bytes were just allocated.
-            (start.inspect(|start| unsafe { zero(start.as_ptr(), len) }), Source::Heap)
+            (start.inspect(|start| unsafe { zero(start.as_ptr(), len) }), None)
         };
         let start = start.unwrap_or_else(|| alloc::handle_alloc_error(layout));
-        Self(Rc::new(Allocation { start, layout, source, ring_index: Cell::new(None) }))
+        Self(Rc::new(Allocation { start, layout, mapping, ring_index: Cell::new(None) }))
     }
 
     /// The address for a system call, which may write there only if the buffer is not shared.
@@ -68,8 +64,8 @@ impl Buffer {
     /// does, so it waits until the buffer is first used for that. A lazy buffer may never need most of its pages,
     /// and a huge page is pinned in one step.
     pub(crate) fn register(&self, ring: &Ring) -> Option<u16> {
-        let Allocation { start, layout, source, ring_index } = &*self.0;
-        if ring_index.get().is_none() && layout.size() < LAZY_BYTES && *source == Source::Heap {
+        let Allocation { start, layout, mapping, ring_index } = &*self.0;
+        if ring_index.get().is_none() && layout.size() < LAZY_BYTES && mapping.is_none() {
             // SAFETY: `drop` unregisters the bytes before it frees them.
             ring_index.set(unsafe { ring.register(start.as_ptr(), layout.size()) });
         }
@@ -105,13 +101,11 @@ impl Drop for Allocation {
         {
             ring.unregister(index, self.layout.size());
         }
-        match self.source {
+        match self.mapping {
             // SAFETY: `Buffer::new` has allocated the bytes with this layout.
-            Source::Heap => unsafe { alloc::dealloc(self.start.as_ptr(), self.layout) },
+            None => unsafe { alloc::dealloc(self.start.as_ptr(), self.layout) },
             // SAFETY: `Buffer::new` has allocated this many bytes, and no handle is left.
-            Source::HugePages => unsafe {
-                huge_pages::free(self.start.as_ptr(), self.layout.size())
-            },
+            Some(_) => unsafe { huge_pages::discard(self.start.as_ptr(), self.layout.size()) },
         }
     }
 }

@@ -4,7 +4,8 @@
 //! gigabytes of such buffers. A huge page replaces 512 of these steps, and as many page faults and TLB entries. If the
 //! kernel has no huge page, it uses ordinary pages.
 //!
-//! Each thread cuts its buffers from mapped regions, in order, and unmaps a buffer when it is freed. The first touch of a
+//! Each thread cuts its buffers from mapped regions, in order, and discards a buffer's pages when it is freed. A
+//! region is unmapped with its last buffer, because holes would soon exceed the limit on mappings. The first touch of a
 //! huge page takes from 0.1 ms to several ms, if a hypervisor has to provide the memory. So a thread that expects to
 //! need many pages lets its pool touch them in advance, with [`prepare`].
 
@@ -12,17 +13,18 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::ptr::{self, NonNull};
+use std::rc::Rc;
 
 use libc::{MAP_ANONYMOUS, MAP_PRIVATE, PROT_READ, PROT_WRITE};
 
 use crate::spawn_blocking;
 
 /// Smaller buffers come and go too often to be mapped, and a shard with little traffic needs no larger ones.
-const BUFFER_BYTES_MIN: usize = 256 << 10;
+const BUFFER_BYTES_MIN: usize = 128 << 10;
 /// Size of a huge page on x86-64, and on ARM with pages of 4 KiB.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// A process may have only 65,530 mappings by default, so a region holds many buffers.
-const REGION_BYTES: usize = 64 << 20;
+const REGION_BYTES: usize = 32 << 20;
 
 thread_local! {
     static REGIONS: RefCell<VecDeque<Region>> = const { RefCell::new(VecDeque::new()) };
@@ -30,18 +32,22 @@ thread_local! {
 
 /// The addresses of a mapping that no buffer has got yet. Those below `prepared_end` are resident.
 struct Region {
+    mapping: Rc<Mapping>,
     start: usize,
     prepared_end: usize,
     end: usize,
 }
 
-/// Whether [`allocate`] accepts this length.
-pub(crate) fn suits(len: usize) -> bool {
+/// The start address of a region. The region is mapped until this value is dropped.
+pub(crate) struct Mapping(usize);
+
+/// Whether a buffer of this length is on huge pages.
+pub fn suits(len: usize) -> bool {
     len.is_multiple_of(BUFFER_BYTES_MIN) && len <= HUGE_PAGE_BYTES
 }
 
-/// Returns `len` zeroed bytes, or `None` if the kernel refuses to map more.
-pub(crate) fn allocate(len: usize) -> Option<NonNull<u8>> {
+/// Returns `len` zeroed bytes and the mapping that keeps them valid, or `None` if the kernel refuses to map more.
+pub(crate) fn allocate(len: usize) -> Option<(NonNull<u8>, Rc<Mapping>)> {
     assert!(suits(len));
     REGIONS.with_borrow_mut(|regions| {
         regions.pop_front_if(|region| region.end - region.start < len);
@@ -51,20 +57,18 @@ pub(crate) fn allocate(len: usize) -> Option<NonNull<u8>> {
         let region = regions.front_mut()?;
         region.start += len;
         region.prepared_end = region.prepared_end.max(region.start);
-        NonNull::new(ptr::with_exposed_provenance_mut(region.start - len))
+        let start = NonNull::new(ptr::with_exposed_provenance_mut(region.start - len))?;
+        Some((start, Rc::clone(&region.mapping)))
     })
 }
 
+/// Returns pages to the kernel.
+///
 /// # Safety
-/// The bytes must come from [`allocate`], and must not be used again.
-pub(crate) unsafe fn free(start: *mut u8, len: usize) {
-    // SAFETY: the caller gives up these pages. Unmapping fails if the hole would exceed the limit on mappings, and then
-    // only the addresses stay in use.
-    unsafe {
-        if libc::munmap(start.cast(), len) != 0 {
-            libc::madvise(start.cast(), len, libc::MADV_DONTNEED);
-        }
-    }
+/// The bytes must be part of a [`Mapping`], and must not be used again.
+pub(crate) unsafe fn discard(start: *mut u8, len: usize) {
+    // SAFETY: the caller gives up these pages.
+    unsafe { libc::madvise(start.cast(), len, libc::MADV_DONTNEED) };
 }
 
 /// Whether this thread can allocate this many bytes without a page fault.
@@ -128,7 +132,12 @@ impl Region {
         prefer_own_node(start);
 
         let start = start.expose_provenance();
-        Some(Self { start, prepared_end: start, end: start + REGION_BYTES })
+        Some(Self {
+            mapping: Rc::new(Mapping(start)),
+            start,
+            prepared_end: start,
+            end: start + REGION_BYTES,
+        })
     }
 }
 
@@ -155,10 +164,20 @@ fn prefer_own_node(region: *mut libc::c_void) {
 
 impl Drop for Region {
     fn drop(&mut self) {
-        if self.start < self.end {
-            // SAFETY: no buffer has got these bytes.
-            unsafe { free(ptr::with_exposed_provenance_mut(self.start), self.end - self.start) };
+        let whole = ptr::with_exposed_provenance_mut(self.mapping.0);
+        // SAFETY: no buffer has got the discarded bytes, and the advice changes no contents.
+        unsafe {
+            // Existing huge pages stay. Without this, the kernel would fill the holes of freed buffers to form new ones.
+            libc::madvise(whole, REGION_BYTES, libc::MADV_NOHUGEPAGE);
+            discard(ptr::with_exposed_provenance_mut(self.start), self.end - self.start);
         }
+    }
+}
+
+impl Drop for Mapping {
+    fn drop(&mut self) {
+        // SAFETY: the region and all its buffers are gone.
+        unsafe { libc::munmap(ptr::with_exposed_provenance_mut(self.0), REGION_BYTES) };
     }
 }
 

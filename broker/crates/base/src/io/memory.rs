@@ -124,7 +124,7 @@ pub trait Memory {
     fn used_bytes(&self) -> usize;
 
     /// Lets the pool count this slot of a tail cache against the host's spare memory instead of the budget. The mark
-    /// lasts until the slot is freed, so a slow reader that pins an evicted slot takes no memory from other clients.
+    /// lasts until the slot is freed, so an evicted slot that a slow reader pins makes the cache smaller.
     fn mark_cached(&mut self, _slot: Slot) {}
 
     fn spare(&self) -> Spare {

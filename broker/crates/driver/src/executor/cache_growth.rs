@@ -1,7 +1,8 @@
 //! Prepares pages for a growing tail cache, in the time that the shard leaves idle.
 //!
 //! Touching a new page can cost more than receiving and writing its records. A large cache therefore grows only into
-//! pages that the thread pool has touched, and otherwise reuses its oldest buffers.
+//! pages that the thread pool has touched, and otherwise reuses its oldest buffers. Buffers that are not on huge
+//! pages have a fixed limit, because the heap does not return their memory, and because there could be millions of them.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -12,6 +13,8 @@ use corelog_runtime::{huge_pages, spawn};
 /// Up to this size, the caches grow at once. Consumers at the end of the log then need no disk read, even on a shard that
 /// is never idle.
 const UNPREPARED_BYTES_MAX: usize = 48 << 20;
+/// Limit on the cached buffers that are on the heap.
+const HEAP_BYTES_MAX: usize = 96 << 20;
 /// The memory that must be ready for the write groups and the receive buffers of a step.
 const READY_BYTES_MIN: usize = 8 << 20;
 /// The reserve of prepared pages covers the writes of about this many samples.
@@ -21,28 +24,45 @@ const TIME_MIN: Duration = Duration::from_millis(1);
 
 #[derive(Debug, Default)]
 pub struct CacheGrowth {
-    /// Bytes that were added to the caches, decaying with each sample.
+    /// Size of the cached buffers on the heap, and on huge pages.
+    heap_bytes: usize,
+    mapped_bytes: usize,
+    /// Bytes on huge pages that were added to the caches, decaying with each sample.
     recent_bytes: usize,
     /// How long the last pages took beyond their allotted time. Later samples pay for it.
     overdrawn: Rc<Cell<Duration>>,
 }
 
 impl CacheGrowth {
-    /// Whether caches of this size must reuse their buffers. `idle_bytes` is the size of the pool's free lists.
+    /// Whether the caches must reuse their buffers. `idle_bytes` is the size of the pool's free lists.
     #[inline]
-    pub fn must_pause(cached_bytes: usize, idle_bytes: usize) -> bool {
-        cached_bytes > UNPREPARED_BYTES_MAX
-            && !huge_pages::has_prepared(READY_BYTES_MIN.saturating_sub(idle_bytes))
+    pub fn must_pause(&self, idle_bytes: usize) -> bool {
+        self.heap_bytes > HEAP_BYTES_MAX
+            || self.mapped_bytes > UNPREPARED_BYTES_MAX
+                && !huge_pages::has_prepared(READY_BYTES_MIN.saturating_sub(idle_bytes))
     }
 
-    pub fn on_cached(&mut self, bytes: usize) {
-        self.recent_bytes += bytes;
+    pub fn on_cached(&mut self, buffer_bytes: usize) {
+        if huge_pages::suits(buffer_bytes) {
+            self.mapped_bytes += buffer_bytes;
+            self.recent_bytes += buffer_bytes;
+        } else {
+            self.heap_bytes += buffer_bytes;
+        }
+    }
+
+    pub fn on_freed(&mut self, buffer_bytes: usize) {
+        if huge_pages::suits(buffer_bytes) {
+            self.mapped_bytes -= buffer_bytes;
+        } else {
+            self.heap_bytes -= buffer_bytes;
+        }
     }
 
     /// Adjusts the reserve. The caches may grow by `room_bytes`, and the shard was idle for `idle` since the last sample.
-    pub fn on_sample(&mut self, cached_bytes: usize, room_bytes: usize, idle: Duration) {
+    pub fn on_sample(&mut self, room_bytes: usize, idle: Duration) {
         self.recent_bytes -= self.recent_bytes.div_ceil(SAMPLES);
-        let is_growing = cached_bytes > UNPREPARED_BYTES_MAX / 2 && self.recent_bytes > 0;
+        let is_growing = self.mapped_bytes > UNPREPARED_BYTES_MAX / 2 && self.recent_bytes > 0;
         let wanted_bytes = match is_growing {
             true => self.recent_bytes.max(2 * READY_BYTES_MIN).min(room_bytes),
             false => 0,

@@ -207,7 +207,7 @@ impl DmaMemory {
         self.spare.on_sample();
         let room =
             (self.caching_bytes_max + self.spare.free_bytes()).saturating_sub(self.used_bytes());
-        self.growth.on_sample(self.spare.cached_bytes, room, idle);
+        self.growth.on_sample(room, idle);
 
         let process_bytes = self.spare.total_bytes_max().saturating_mul(self.shards);
         self.idle.process_budget_bytes = (process_bytes > 0).then_some(process_bytes);
@@ -388,6 +388,7 @@ impl Memory for DmaMemory {
             (std::mem::replace(&mut state.contents, Contents::None), state.capacity);
         if std::mem::take(&mut state.is_cached) {
             self.spare.cached_bytes -= capacity;
+            self.growth.on_freed(capacity);
         }
         self.used_bytes -= capacity;
         self.idle.put(contents);
@@ -413,7 +414,7 @@ impl Memory for DmaMemory {
 
     #[inline]
     fn needs_cached_slots(&self) -> bool {
-        CacheGrowth::must_pause(self.spare.cached_bytes, self.idle.bytes)
+        self.growth.must_pause(self.idle.bytes)
     }
 }
 
@@ -491,6 +492,19 @@ mod tests {
             memory.on_sample(Duration::ZERO);
             assert!(!huge_pages::has_prepared(8 << 20));
         });
+    }
+
+    #[test]
+    fn cached_slots_on_the_heap_have_a_fixed_limit() {
+        let mut memory = DmaMemory::new();
+        let slots = [(); 96 * 16 + 1].map(|()| memory.allocate(64 << 10));
+        for slot in slots {
+            assert!(!memory.needs_cached_slots());
+            memory.mark_cached(slot);
+        }
+        assert!(memory.needs_cached_slots());
+        memory.release(slots[0]);
+        assert!(!memory.needs_cached_slots());
     }
 
     #[test]

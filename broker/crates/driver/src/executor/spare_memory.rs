@@ -36,7 +36,8 @@ impl Offer {
         let available = isize::try_from(cgroup.available_memory_bytes?).ok()?;
         let excess = available - (usable / 4).cast_signed();
 
-        // Take only half of the excess, because other brokers on this host may see the same excess.
+        // Take only half of the excess, because other brokers on this host may see the same excess. Return a deficit
+        // in full.
         let change_bytes = excess.min(excess / 2) / shards.cast_signed();
         Some(Self { total_bytes_max: usable / 2 / shards, change_bytes })
     }

@@ -37,7 +37,7 @@ use crate::{KafkaError, Surroundings, ids};
 const PREFIX_BYTES: usize = 17;
 /// The position just after the length field in a batch's prefix. The length counts the bytes that follow this position.
 const LENGTH_END: usize = 12;
-/// A batch is followed by at most this many items, up to the next topic's first batch.
+/// Bounds the work of one read. It is enough for the items between the batches of two topics.
 const ITEMS_PER_READ: usize = 4;
 /// The first version that may carry batches compressed with zstd.
 const ZSTD_FROM: i16 = 7;

@@ -453,7 +453,7 @@ impl Writer {
 
         // The cache may exceed its limit by using the shard's idle memory, which helps consumers that are behind. A
         // write group is kept this way only if it has records for consumers. Otherwise a busy work queue would fill the
-        // cache, with one block for every lease and every response in the last few seconds.
+        // cache, with one block for every lease and every response.
         let config = &common.config;
         self.evict(io.memory, partitions, |bytes, oldest| {
             let stays_as_surplus = config.keeps_cache_surplus && oldest.has_records();

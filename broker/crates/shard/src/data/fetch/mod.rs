@@ -19,12 +19,13 @@ mod cold;
 mod committed;
 mod damage;
 mod slices;
+mod sparse;
 mod waking;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use corelog_api::{Caller, Callers, FetchDialect, Payload, Reply};
+use corelog_api::{Caller, Callers, FetchDialect, Reply};
 use corelog_base::account::Charge;
 use corelog_base::io::jobs::{JobId, Jobs};
 use corelog_base::io::memory::Piece;
@@ -660,7 +661,8 @@ impl FetchHandler<'_> {
                 self.lanes[local.lane()].count_served(u64::from(found.bytes));
             }
         }
-        let reply = Reply::Fetched { partitions: job.found, payload: Payload::Pooled(job.pieces) };
+        let payload = sparse::payload_of(cx.memory, job.pieces, job.bytes);
+        let reply = Reply::Fetched { partitions: job.found, payload };
         self.connections.reply(cx, job.caller, Ok(reply));
     }
 

@@ -121,6 +121,26 @@ fn surplus_leaves_when_its_records_are_trimmed() {
 }
 
 #[test]
+fn stalled_consumer_of_a_quiet_partition_pins_none_of_its_neighbours_records() {
+    let mut broker = Broker::start(true);
+    let places = broker.world.create_topic(broker.client, "quiet", 2).places;
+    for _ in 0..22 {
+        for place in &places {
+            broker.world.commit(broker.client, place.partition, &batch("q", 1));
+        }
+        broker.write(0, 1, 1);
+    }
+
+    let stalled = broker.world.client(0);
+    broker.world.link(stalled).is_stalled = true;
+    let wanted: Vec<_> = places.iter().map(|place| (place.partition, 0)).collect();
+    broker.world.ask(stalled, 1, &fetch_of(&wanted, 0, 1));
+
+    broker.write(0, 60, 1);
+    assert!(broker.is_read_from_memory(0, 82 - 40));
+}
+
+#[test]
 fn leases_of_a_queue_do_not_stay_as_surplus() {
     let mut broker = Broker::start(true);
     let partition = broker.partitions[0];
