@@ -121,7 +121,6 @@ impl Log {
             housekeeping: recovered.housekeeping,
             transactions: recovered.transactions,
             clock,
-            ..Tail::default()
         };
 
         self.segments.on_recovered(
