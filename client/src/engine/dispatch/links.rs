@@ -494,6 +494,12 @@ impl<T> Engine<T> {
         }
         for partition in partitions {
             producer.on_link_lost(cx, partition, link.sent, effects);
+            // The topic was deleted or denied while these batches were in flight. No scout covers such a topic, so they
+            // would wait for a new leader forever.
+            let topic = cx.topics.partitions[partition].topic;
+            if !cx.topics[topic].is_known {
+                cx.describe_topic(topic);
+            }
         }
         if was_open || broker != BOOTSTRAP {
             // The broker may restart with a different number of shards, and its lanes may get new leaders.
