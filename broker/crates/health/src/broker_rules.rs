@@ -515,11 +515,12 @@ fn check_queue(cx: &mut Evaluation<'_>, fault: &Fault) {
         Fault::QueueHoldsRetention { name, topic, index } => {
             let queue = if name.is_empty() { "a queue".into() } else { format!("queue {name:?}") };
             let summary = format!(
-                "{queue} of topic {topic} has unfinished jobs that are older than the topic's \
-                 retention, so partition {index} keeps all records from them on"
+                "{queue} of topic {topic} has unfinished or unreadable jobs that are older than \
+                 the topic's retention, so partition {index} keeps all records from them on"
             );
             let advice = "see `corelog queue peek`; start workers, remove the jobs with \
-                `corelog queue purge`, or delete an unused queue with `corelog queue delete`";
+                `corelog queue purge`, or delete an unused queue with `corelog queue delete`; \
+                resubmit an unreadable job, and remove it with `corelog topic trim`";
             cx.add(Condition::QueueStuck, format!("{topic}/{name}/retention"), summary, advice);
         }
         Fault::DeadLettersStalled { name, topic, index } => {

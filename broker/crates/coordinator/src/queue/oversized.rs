@@ -3,7 +3,7 @@
 //!
 //! Such a record enters the rejecting stage with [`Rejection::Oversized`]. Its dead letter contains only the origin and
 //! the reason, not the contents. The record is therefore finished as unreadable, so that the original stays in the log
-//! even if the topic has the `queue` policy.
+//! until a trim.
 
 use std::ops::Range;
 

@@ -48,10 +48,7 @@ impl Removal {
         cx: &Context<'_>,
         queues: impl Iterator<Item = &'q Queue>,
     ) -> Option<Offset> {
-        let firsts = queues.map(|queue| {
-            let unfinished = queue.first_unfinished();
-            skipped_in_log(cx, queue).next().map_or(unfinished, |first| unfinished.min(first.start))
-        });
+        let firsts = queues.map(|queue| queue.first_kept(cx));
         let mut first = firsts.min().filter(|first| *first > self.log_start)?;
         if is_planted(Bug::UnfinishedJobRemoved) {
             first = first.next();
@@ -131,6 +128,15 @@ impl Removal {
     /// Estimated heap usage in bytes.
     pub fn bytes(&self) -> usize {
         self.removed.bytes()
+    }
+}
+
+impl Queue {
+    /// The first record that only a trim or a size limit may delete: an unfinished job, or one that the queue has
+    /// skipped, of which the log has the only whole copy.
+    pub fn first_kept(&self, cx: &Context<'_>) -> Offset {
+        let unfinished = self.first_unfinished();
+        skipped_in_log(cx, self).next().map_or(unfinished, |first| unfinished.min(first.start))
     }
 }
 

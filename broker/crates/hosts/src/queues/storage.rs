@@ -171,8 +171,8 @@ impl Storage {
 }
 
 impl PartitionQueuesHandler<'_> {
-    /// Lets the log remove the records that are past their retention, up to the first unfinished job. Call this after
-    /// appending the journal.
+    /// Lets the log remove the records that are past their retention, up to the first that a queue keeps. Call this
+    /// after appending the journal.
     pub fn free_aged(&mut self, cx: &Cx<'_>, lane: &mut Lane) {
         let partition = self.context.partition;
         let Some(topic) = cx.view.state().stored_topic_of(partition) else { return };
@@ -187,7 +187,7 @@ impl PartitionQueuesHandler<'_> {
         let start = self.context.readable.start;
         let missing = (start < aged_end && lacks_queues()).then(|| (start, "".into()));
         let firsts =
-            job_queues(queues).map(|(name, active)| (active.queue.first_unfinished(), name));
+            job_queues(queues).map(|(name, active)| (active.queue.first_kept(&self.context), name));
         let holders = firsts.filter(|(first, _)| *first < aged_end);
         let holder = missing.or(holders.min().map(|(first, name)| (first, Arc::clone(name))));
 

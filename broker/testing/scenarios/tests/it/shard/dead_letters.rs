@@ -4,6 +4,7 @@
 use corelog_base::io::time::Nanos;
 use corelog_health::report::Fault;
 use corelog_protocol::ErrorCode;
+use corelog_protocol::batch::{BatchBuilder, Header, NewRecord};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
@@ -258,4 +259,28 @@ fn retention_waits_for_a_queue_that_has_not_reached_an_added_partition() {
     scene.reject_both_jobs();
     scene.world.pass(Nanos::from_secs(5));
     assert_eq!(scene.world.consumer_faults(), []);
+}
+
+#[test]
+fn retention_keeps_a_job_that_was_too_large_for_its_dead_letter() {
+    let mut world = World::with(1, |config| config.memory_bytes = 8 << 20);
+    let (client, partitions) = world.orders(1);
+    let partition = partitions[0];
+    let mut job = BatchBuilder::new(1 << 20, 1);
+    let headers = vec![Header { name: "h", value: None }; 40_000];
+    job.push(&NewRecord { timestamp: 0, key: None, value: None, headers: &headers }).unwrap();
+    world.commit(client, partition, &job.take(Vec::new()));
+
+    let mut scene = Scene { world, client, partitions };
+    scene.configure("orders.dead", false);
+    let fetch = QueueFetch { partition, queue: "q".into(), records_max: 1, ..Default::default() };
+    scene.world.call(client, 1, &fetch);
+    scene.alter_topic("orders", |changes| changes.retention_ms = Some(60_000));
+    scene.world.pass(Nanos::from_secs(120));
+
+    let letters = scene.world.describe(client, "orders.dead").places[0].partition;
+    assert_eq!(scene.world.committed_end(client, letters), 1);
+    let reply =
+        scene.world.call(client, 1, &Offsets { partitions: vec![OffsetsQuery::bounds(partition)] });
+    assert_eq!(OffsetsReply::decode(&reply.control).unwrap().partitions[0].log_start.0, 0);
 }
