@@ -6,7 +6,7 @@
 
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Wall;
-use corelog_controller::access::AccessTable;
+use corelog_controller::access::{AccessTable, Credentials};
 use corelog_protocol::scram::{ITERATIONS_MIN, Mechanism, SALT_BYTES, Verifier};
 use corelog_protocol::secret::Secret;
 
@@ -29,7 +29,9 @@ pub(super) fn false_verifier(
     mechanism: Mechanism,
     user: &str,
 ) -> Verifier {
-    let model = model_of(secret, access, now, mechanism, user);
+    let model = model_of(secret, access, user, |credentials| {
+        Some(&credentials.accepted(mechanism, now).next()?.verifier)
+    });
     let block = |number: u8| {
         secret.derive(&[b"salt", mechanism.name().as_bytes(), user.as_bytes(), &[number]])
     };
@@ -46,19 +48,36 @@ pub(super) fn false_verifier(
     Verifier { salt, iterations, stored_key: key.clone(), server_key: key }
 }
 
-/// Chooses the model by rendezvous hashing. Adding or deleting a user then changes the model for only a few names.
-fn model_of<'a>(
+/// The mechanism whose verifier checks a PLAIN password, since Kafka's tools can give a user only one. The mechanisms
+/// differ in their cost, so an unknown user gets that of its model.
+pub(super) fn plain_mechanism(
+    secret: &Secret,
+    access: &AccessTable,
+    now: Wall,
+    user: &str,
+) -> Mechanism {
+    let first_of = |credentials: &Credentials| {
+        Mechanism::ALL
+            .into_iter()
+            .find(|mechanism| credentials.accepted(*mechanism, now).next().is_some())
+    };
+    let of_model = model_of(secret, access, user, first_of);
+    access.credentials(user).and_then(first_of).or(of_model).unwrap_or(Mechanism::Sha256)
+}
+
+/// Chooses the model by rendezvous hashing, among the users for which `select` returns something. Adding or deleting a
+/// user then changes the model for only a few names.
+fn model_of<'a, T>(
     secret: &Secret,
     access: &'a AccessTable,
-    now: Wall,
-    mechanism: Mechanism,
     user: &str,
-) -> Option<&'a Verifier> {
+    select: impl Fn(&'a Credentials) -> Option<T>,
+) -> Option<T> {
     let mix = |hash: u64, byte: u8| Random::new(hash ^ u64::from(byte)).next_u64();
     let seed = secret.derive(&[b"model", user.as_bytes()]).into_iter().fold(0, mix);
-    let models = access.users().take(MODELS_MAX).filter_map(|(name, credentials)| {
-        let current = credentials.accepted(mechanism, now).next()?;
-        Some((name.bytes().fold(seed, mix), &current.verifier))
+    let users = access.users().take(MODELS_MAX);
+    let models = users.filter_map(|(name, credentials)| {
+        Some((name.bytes().fold(seed, mix), select(credentials)?))
     });
-    models.max_by_key(|(rank, _)| *rank).map(|(_, verifier)| verifier)
+    models.max_by_key(|(rank, _)| *rank).map(|(_, selected)| selected)
 }

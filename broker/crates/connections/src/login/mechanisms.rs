@@ -16,7 +16,7 @@ use corelog_protocol::scram::{self, ClientFirst, ScramError, ServerExchange, Ver
 use corelog_step::Cx;
 use corelog_step::config::{SecurityConfig, ShardConfig};
 
-use super::false_verifier::false_verifier;
+use super::false_verifier::{false_verifier, plain_mechanism};
 
 /// Random bytes in the server's part of a nonce.
 const NONCE_BYTES: usize = 18;
@@ -387,14 +387,7 @@ impl<'a> Authenticator<'a> {
 
     fn begin_plain(&self, message: &[u8]) -> Result<Progress, Failure> {
         let Plain { user, password } = Plain::parse(message).map_err(Failure::wrong)?;
-        // Kafka's tools can give a user a verifier for only one of the mechanisms.
-        let has_verifier = |mechanism: &scram::Mechanism| {
-            self.candidates(*mechanism, user).iter().any(|candidate| candidate.id.is_some())
-        };
-        let mechanism = scram::Mechanism::ALL
-            .into_iter()
-            .find(has_verifier)
-            .unwrap_or(scram::Mechanism::Sha256);
+        let mechanism = plain_mechanism(&self.security.cluster_secret, self.access, self.now, user);
         let candidates = self.candidates(mechanism, user);
         let credentials = candidates.iter().filter_map(|candidate| candidate.id).collect();
         let verifiers = candidates.into_iter().map(|candidate| candidate.verifier).collect();

@@ -205,7 +205,10 @@ impl World {
     /// Executes `Effect::Verify`.
     pub(super) fn verify(&mut self, shard: usize, conn: Conn, credential: &Credential) {
         let verdict = match credential {
-            Credential::Password(check) => check.run(),
+            Credential::Password(check) => {
+                self.password_checks.push(check.mechanism);
+                check.run()
+            }
             Credential::Token(token) => verify_token(token.expose_secret())
                 .unwrap_or_else(|| Verdict::Refused { reason: "not a token".into() }),
         };

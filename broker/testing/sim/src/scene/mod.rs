@@ -20,6 +20,7 @@ use corelog_controller::nodes::NodeLayout;
 use corelog_health::observation::Depth;
 use corelog_health::report::Fault;
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, ShardId};
+use corelog_protocol::scram::Mechanism;
 use corelog_remote_log::PendingRequest;
 use corelog_shard::audit::AuditEvent;
 use corelog_shard::effect::{Effect, Effects};
@@ -80,6 +81,8 @@ pub struct World {
     dials: Vec<Dial>,
     /// If set, the results of `Effect::Verify` are held here, each with its shard.
     pub held_verdicts: Option<Vec<(usize, Event)>>,
+    /// The mechanism of each password check.
+    pub password_checks: Vec<Mechanism>,
     /// The events that the shards have reported for the audit log.
     pub audit: Vec<AuditEvent>,
     /// If set, the tasks of `Effect::Offload` are held here, each with its shard.
@@ -126,6 +129,7 @@ impl World {
             is_networked: false,
             dials: Vec::new(),
             held_verdicts: None,
+            password_checks: Vec::new(),
             audit: Vec::new(),
             held_tasks: None,
             bucket: SimBucket::default(),

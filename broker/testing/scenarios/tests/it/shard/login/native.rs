@@ -253,6 +253,20 @@ fn unknown_user_looks_like_a_wrong_password_on_every_broker() {
 }
 
 #[test]
+fn unknown_users_cost_the_same_hashes_as_a_user_with_only_sha_512() {
+    let mut world = World::secured(1);
+    let mechanism = Mechanism::Sha512;
+    let verifiers = vec![PasswordVerifier { mechanism, verifier: verifier(mechanism) }];
+    world.change_access(&[AccessEdit::CreateUser { name: "shop".into(), verifiers }]);
+
+    for number in 0..8 {
+        let plain = hello("PLAIN", Plain::encode(&format!("unknown-{number}"), b"wrong"));
+        assert_eq!(log_in_once(&mut world, &plain).1, Err(ErrorCode::AuthFailed));
+    }
+    assert!(Mechanism::ALL.iter().all(|mechanism| world.password_checks.contains(mechanism)));
+}
+
+#[test]
 fn connection_is_replaced_only_by_the_same_principal_after_its_login() {
     let mut world = with_shop(1);
     let (first, reply) = log_in(&mut world, "shop", PASSWORD);
