@@ -85,6 +85,7 @@ use corelog_protocol::message::{
 };
 use handler::{GroupHandler, UNKNOWN_GROUP};
 pub use record::Record;
+use record::{Beginning, Header};
 use room::Sender;
 use selection::Pause;
 use setbacks::Removal;
@@ -267,9 +268,20 @@ impl Coordinator {
         self.backlog.admits(journal, account)
     }
 
-    /// Called when replay has skipped lost records. Two members may then appear to own the same partition, so all
-    /// members must rejoin.
+    /// Called when replay has skipped lost records. A partition without an offset may have had one, so all its records
+    /// count as new to the group, which would otherwise skip to the end.
     pub fn recover_from_loss(&mut self, cx: &Context<'_>, journal: &mut Journal) {
+        self.remove_all_members(cx, journal);
+        for name in self.names_after("", usize::MAX) {
+            self.change(&name, |group| {
+                let header = Header { beginning: Beginning::default(), ..group.header };
+                GroupHandler { group, journal, cx }.write(Record::Header(header));
+            });
+        }
+    }
+
+    /// Makes all members rejoin, because two of them may appear to own the same partition in an incomplete journal.
+    fn remove_all_members(&mut self, cx: &Context<'_>, journal: &mut Journal) {
         for name in self.names_after("", usize::MAX) {
             self.change(&name, |group| {
                 let members: Vec<_> = group.members.keys().cloned().collect();

@@ -41,7 +41,7 @@ impl Coordinator {
             connection: None,
             subject: &Subject::UNSECURED,
         };
-        self.recover_from_loss(&cx, journal);
+        self.remove_all_members(&cx, journal);
 
         let mut count = 0;
         for (name, group) in &self.groups {

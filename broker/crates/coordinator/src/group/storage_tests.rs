@@ -138,3 +138,14 @@ fn offsets_of_a_deleted_topic_go_over_several_sweeps() {
         assert_eq!(scene.journal.backlog() - before, expected);
     }
 }
+
+#[test]
+fn group_that_may_have_lost_an_offset_starts_at_the_oldest_record() {
+    let mut scene = Scene::new();
+    let before = scene.beat(&mut member("a")).unwrap();
+    assert!(before.began_ms > 0 && before.first_new_partition > PartitionId(6));
+
+    scene.run(Coordinator::recover_from_loss);
+    let after = scene.beat(&mut member("a")).unwrap();
+    assert_eq!((after.began_ms, after.first_new_partition), (0, PartitionId(0)));
+}
