@@ -23,6 +23,14 @@ pub struct Now {
     pub wall: Wall,
 }
 
+impl Now {
+    /// The wall time minus the monotonic time, which changes only when the wall clock jumps.
+    #[must_use]
+    pub const fn wall_offset_ms(self) -> i64 {
+        self.wall.0.saturating_sub_unsigned(self.monotonic.0 / 1_000_000)
+    }
+}
+
 /// A duration in nanoseconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct Nanos(pub u64);

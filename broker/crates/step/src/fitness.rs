@@ -1,5 +1,6 @@
 //! The result of comparing this broker with its peers. `control-plane/src/degraded/` computes it on shard 0.
 
+use corelog_base::io::time::Now;
 use corelog_protocol::ids::BrokerId;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -14,7 +15,17 @@ pub struct Fitness {
     pub is_peer_far_behind: bool,
     /// An upper bound on how far this broker's clock is ahead of the slowest one, in ms.
     pub clock_lead_ms: u64,
+    /// The highest [`Now::wall_offset_ms`] at which this broker's clock is not ahead of the majority. `None` on a
+    /// standalone broker.
+    pub wall_offset_ms_max: Option<i64>,
     /// The brokers that should not lead, because they are slow, have failed repeatedly, or have a faulty clock or bucket
     /// access. They lead only if no other broker can.
     pub unfit: Vec<BrokerId>,
+}
+
+impl Fitness {
+    /// True if the clock was ahead of the majority at the last comparison, or has jumped forward since.
+    pub fn may_be_ahead(&self, now: Now) -> bool {
+        self.wall_offset_ms_max.is_some_and(|max| now.wall_offset_ms() > max)
+    }
 }

@@ -115,7 +115,12 @@ impl OwnStanding {
         let is_unfit =
             is_degraded || self.faulty_since.is_some_and(|since| now >= since + UNFIT_AFTER);
 
+        // Whole seconds, because each change is sent to all shards.
+        let tolerated_ms =
+            (cx.now.wall_offset_ms() / 1_000 * 1_000).saturating_add(CLOCKS_APART_MS_MAX);
+        let is_ahead = clocks.is_own_wrong() && !clocks.is_own_confirmed();
         let fitness = Fitness {
+            wall_offset_ms_max: Some(if is_ahead { i64::MIN } else { tolerated_ms }),
             clock_lead_ms: own_lead_ms(cx, peers),
             is_clock_confirmed: clocks.is_own_confirmed() || is_planted(Bug::OwnClockTrusted),
             is_clock_wrong: clocks.is_own_wrong(),

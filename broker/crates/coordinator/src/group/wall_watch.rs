@@ -26,7 +26,7 @@ impl WallWatch {
             Some(_) if self.is_steady(now) => {}
             Some(_) => self.doubted_ms = Some(monotonic_ms(now)),
         }
-        self.difference_ms = Some(difference_ms(now));
+        self.difference_ms = Some(now.wall_offset_ms());
     }
 
     /// Called when another broker's clock is far behind this broker's. If that broker was a group's coordinator when
@@ -46,14 +46,10 @@ impl WallWatch {
     }
 
     fn is_steady(&self, now: Now) -> bool {
-        self.difference_ms.is_some_and(|known| known.abs_diff(difference_ms(now)) <= DRIFT_MS_MAX)
+        self.difference_ms.is_some_and(|known| known.abs_diff(now.wall_offset_ms()) <= DRIFT_MS_MAX)
     }
 }
 
 fn monotonic_ms(now: Now) -> u64 {
     now.monotonic.0 / 1_000_000
-}
-
-fn difference_ms(now: Now) -> i64 {
-    now.wall.0.saturating_sub_unsigned(monotonic_ms(now))
 }

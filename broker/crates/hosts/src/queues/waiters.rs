@@ -208,7 +208,8 @@ impl Waiters {
     /// Leases records to the oldest fetch, unless that fetch has to wait. The caller must hold the fetch's reply until
     /// the commit.
     ///
-    /// `may_lease` is false while the journal cannot be appended. A fetch then gets an empty reply at its deadline.
+    /// `may_lease` is false while the journal cannot be appended, or the clock is ahead. A fetch then gets an empty reply
+    /// at its deadline.
     pub fn serve_fetch(
         &mut self,
         context: &mut Context<'_>,

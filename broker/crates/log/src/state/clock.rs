@@ -41,12 +41,12 @@ pub struct LaneClock {
 impl LaneClock {
     /// The clock of a log that was opened at `now`.
     pub fn opened(now: Now) -> Self {
-        Self { offset_ms: None, opened_offset_ms: offset_ms(now) }
+        Self { offset_ms: None, opened_offset_ms: now.wall_offset_ms() }
     }
 
     /// Makes the clock show the wall time of `now`. `None` means that the lane's time is unknown.
     pub fn set(&mut self, now: Option<Now>) {
-        self.offset_ms = now.map(offset_ms);
+        self.offset_ms = now.map(Now::wall_offset_ms);
     }
 
     /// Returns the lane's time. This is the wall time, unless the wall clock has jumped and the jump still has to be
@@ -79,10 +79,6 @@ pub fn is_downtime(pause_ms: i64, steps: &[ClockStep]) -> bool {
         step.jump_ms < 0 && pause_ms.saturating_add(step.jump_ms) >= -DRIFT_MS_MAX.cast_signed()
     });
     (0..DOWNTIME_MS_MAX).contains(&pause_ms) && !may_undo_jump
-}
-
-fn offset_ms(now: Now) -> i64 {
-    now.wall.0.saturating_sub(monotonic_ms(now))
 }
 
 fn monotonic_ms(now: Now) -> i64 {

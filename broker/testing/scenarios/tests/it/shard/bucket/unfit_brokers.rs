@@ -3,7 +3,7 @@
 
 use std::panic::catch_unwind;
 
-use corelog_base::io::time::Nanos;
+use corelog_base::io::time::{Nanos, Wall};
 use corelog_base::planted::{self, Bug};
 use corelog_controller::admission::AdmissionWait;
 use corelog_protocol::message::{BucketAction, Operate, Operation, TopicSettings};
@@ -12,6 +12,7 @@ use corelog_sim::cluster::number;
 
 use super::reading::evicted;
 use super::scene::{HOUR_MS, Scene, attachment};
+use crate::shard::delayed_jobs::delayed_batch;
 
 const DAY_MS: i64 = 24 * HOUR_MS.cast_signed();
 /// A few of these are less than the hour from which a startup delays expiry by itself.
@@ -57,6 +58,23 @@ fn run_with_clock_ahead(step_ms: i64) {
     scene.pass(HANDOVER);
     assert_eq!(scene.leader(partition), 1);
     assert_eq!(scene.values(partition), ["the first record", "on the disks"]);
+}
+
+#[test]
+fn leader_whose_clock_jumps_ahead_delivers_no_delayed_job_early() {
+    let mut scene = Scene::new();
+    let partition = scene.partitions[1];
+    scene.create_queue(partition);
+    let due = scene.wall().0 + STEP_MS;
+    scene.produce_batch(partition, &delayed_batch(b"job", &[due])).unwrap();
+    assert_eq!(scene.jobs_after(Nanos::from_secs(2), partition), [""; 0]);
+
+    scene.cluster.world(1).now.wall.0 += 2 * STEP_MS;
+    for wait in [Nanos(0), Nanos::from_secs(3), HANDOVER] {
+        assert_eq!(scene.jobs_after(wait, partition), [""; 0]);
+    }
+    (0..3).for_each(|broker| scene.cluster.world(broker).now.wall = Wall(due));
+    assert_eq!(scene.jobs_after(HANDOVER, partition), ["job"]);
 }
 
 #[test]
