@@ -8,17 +8,19 @@ use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
-use corelog::access::{Mechanism, Principal};
+use corelog::access::Principal;
 use corelog::{ExposeSecret, Login, SecretString};
 use corelog_admin::place::wall_ms;
 use corelog_api::Subject;
 use corelog_api::address::{FailedLogins, Slowdown};
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
+use corelog_controller::access::{false_verifier, plain_mechanism};
 use corelog_controller::{CredentialId, View};
 use corelog_driver::Pace;
 use corelog_driver::audit::{Actor, AuditEvent, AuditLog, AuditResult};
 use corelog_driver::keys::{Keyring, random_bytes};
-use corelog_protocol::scram::{ITERATIONS_MIN, SALT_BYTES, Verifier};
+use corelog_protocol::scram::Verifier;
+use corelog_protocol::secret::Secret;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
@@ -194,7 +196,8 @@ impl Logins {
         if throttle.take_turn(peer, now, SLOWDOWN).is_none() {
             return Err(HttpError::LoginPaused);
         }
-        let credential = self.pace.run(|| matching_credential(view, user, password));
+        let secret = self.keyring.key().cluster_secret();
+        let credential = self.pace.run(|| matching_credential(view, &secret, user, password));
         let Some((principal, credential)) = Principal::user(user).ok().zip(credential) else {
             // An unknown user name is omitted, because people type passwords into that field by mistake.
             let known = view.access().credentials(user).and(Principal::user(user).ok());
@@ -263,26 +266,24 @@ fn check_action(request: &Request, token: Option<&SecretString>) -> Result<bool>
 }
 
 /// Returns the user's credential that matches the password.
-fn matching_credential(view: &View, user: &str, password: &str) -> Option<CredentialId> {
-    let (credentials, now) = (view.access().credentials(user), wall_now());
-    for mechanism in Mechanism::ALL {
-        let mut accepted =
-            credentials.into_iter().flat_map(|it| it.accepted(mechanism, now)).peekable();
-        if accepted.peek().is_some() {
-            let found =
-                accepted.find(|it| it.verifier.matches_password(mechanism, password.as_bytes()));
-            return found.map(|credential| credential.id);
-        }
+fn matching_credential(
+    view: &View,
+    secret: &Secret,
+    user: &str,
+    password: &str,
+) -> Option<CredentialId> {
+    let (access, now) = (view.access(), wall_now());
+    let mechanism = plain_mechanism(secret, access, now, user);
+    let decoy = false_verifier(secret, access, now, mechanism, user);
+    let matches = |verifier: &Verifier| verifier.matches_password(mechanism, password.as_bytes());
+
+    let credentials = access.credentials(user).into_iter();
+    let mut accepted = credentials.flat_map(|it| it.accepted(mechanism, now)).peekable();
+    if accepted.peek().is_none() {
+        // Spend as much time on rejecting an unknown user as on rejecting a wrong password.
+        std::hint::black_box(matches(&decoy));
     }
-    // Spend as much time on rejecting an unknown user as on rejecting a wrong password.
-    let salt = [0; SALT_BYTES];
-    std::hint::black_box(Verifier::from_password(
-        Mechanism::Sha256,
-        password.as_bytes(),
-        &salt,
-        ITERATIONS_MIN,
-    ));
-    None
+    accepted.find(|it| matches(&it.verifier)).map(|credential| credential.id)
 }
 
 /// Refuses a POST that may be a cross-site request. Returns whether the browser connected over HTTPS, either directly

@@ -8,15 +8,15 @@ use corelog_api::Refusal;
 use corelog_base::io::connection::{KeyHolder, Transport};
 use corelog_base::io::time::Wall;
 use corelog_base::io::verify::{Credential, PasswordCheck, Verdict};
-use corelog_controller::access::{AccessTable, CertificateNaming, CredentialId};
+use corelog_controller::access::{
+    AccessTable, CertificateNaming, CredentialId, false_verifier, plain_mechanism,
+};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{NameError, Principal};
 use corelog_protocol::sasl::{Bearer, Mechanism, Plain};
 use corelog_protocol::scram::{self, ClientFirst, ScramError, ServerExchange, Verifier};
 use corelog_step::Cx;
 use corelog_step::config::{SecurityConfig, ShardConfig};
-
-use super::false_verifier::{false_verifier, plain_mechanism};
 
 /// Random bytes in the server's part of a nonce.
 const NONCE_BYTES: usize = 18;

@@ -15,7 +15,6 @@
 //! | `native`, `kafka` | the messages of each protocol |
 //! | `revocation` | closes the sessions whose credential has expired or is gone (I21) |
 
-mod false_verifier;
 pub(super) mod kafka;
 mod mechanisms;
 mod native;

@@ -8,6 +8,7 @@
 mod credentials;
 mod decision;
 mod edit;
+mod false_verifier;
 mod image;
 mod index;
 mod naming;
@@ -23,6 +24,7 @@ pub use credentials::{Credential, CredentialId, Credentials};
 pub use decision::Decision;
 pub use edit::AccessError;
 pub(crate) use edit::encoded_bytes;
+pub use false_verifier::{false_verifier, plain_mechanism};
 use index::RuleIndex;
 pub use naming::CertificateNaming;
 use rpds::RedBlackTreeMapSync;

@@ -6,9 +6,10 @@
 
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Wall;
-use corelog_controller::access::{AccessTable, Credentials};
 use corelog_protocol::scram::{ITERATIONS_MIN, Mechanism, SALT_BYTES, Verifier};
 use corelog_protocol::secret::Secret;
+
+use super::{AccessTable, Credentials};
 
 /// At most this many users can serve as models. The limit bounds the work that an unauthenticated client can cause.
 const MODELS_MAX: usize = 1_024;
@@ -22,7 +23,7 @@ const COPIED_DIGITS: usize = 2;
 
 /// Returns the decoy verifier for a name. Like a real verifier, the decoy is the same on all brokers and after a
 /// restart.
-pub(super) fn false_verifier(
+pub fn false_verifier(
     secret: &Secret,
     access: &AccessTable,
     now: Wall,
@@ -50,12 +51,7 @@ pub(super) fn false_verifier(
 
 /// The mechanism whose verifier checks a PLAIN password, since Kafka's tools can give a user only one. The mechanisms
 /// differ in their cost, so an unknown user gets that of its model.
-pub(super) fn plain_mechanism(
-    secret: &Secret,
-    access: &AccessTable,
-    now: Wall,
-    user: &str,
-) -> Mechanism {
+pub fn plain_mechanism(secret: &Secret, access: &AccessTable, now: Wall, user: &str) -> Mechanism {
     let first_of = |credentials: &Credentials| {
         Mechanism::ALL
             .into_iter()
