@@ -520,7 +520,7 @@ fn check_queue(cx: &mut Evaluation<'_>, fault: &Fault) {
             );
             let advice = "see `corelog queue peek`; start workers, remove the jobs with \
                 `corelog queue purge`, or delete an unused queue with `corelog queue delete`; \
-                resubmit an unreadable job, and remove it with `corelog topic trim`";
+                remove unreadable jobs with `corelog topic trim`, after resubmitting any that you can";
             cx.add(Condition::QueueStuck, format!("{topic}/{name}/retention"), summary, advice);
         }
         Fault::DeadLettersStalled { name, topic, index } => {

@@ -15,17 +15,29 @@ pub struct Fitness {
     pub is_peer_far_behind: bool,
     /// An upper bound on how far this broker's clock is ahead of the slowest one, in ms.
     pub clock_lead_ms: u64,
-    /// The highest [`Now::wall_offset_ms`] at which this broker's clock is not ahead of the majority. `None` on a
-    /// standalone broker.
-    pub wall_offset_ms_max: Option<i64>,
+    pub clock_bound: ClockBound,
     /// The brokers that should not lead, because they are slow, have failed repeatedly, or have a faulty clock or bucket
     /// access. They lead only if no other broker can.
     pub unfit: Vec<BrokerId>,
 }
 
-impl Fitness {
-    /// True if the clock was ahead of the majority at the last comparison, or has jumped forward since.
-    pub fn may_be_ahead(&self, now: Now) -> bool {
-        self.wall_offset_ms_max.is_some_and(|max| now.wall_offset_ms() > max)
+/// Whether this broker's clock was ahead of the majority at the last comparison.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum ClockBound {
+    /// No comparison has been made, as on a standalone broker.
+    #[default]
+    Unknown,
+    Ahead,
+    /// It was not. A [`Now::wall_offset_ms`] above this value means that it has jumped forward since.
+    OffsetMsMax(i64),
+}
+
+impl ClockBound {
+    pub fn may_be_ahead(self, now: Now) -> bool {
+        match self {
+            Self::Unknown => false,
+            Self::Ahead => true,
+            Self::OffsetMsMax(max) => now.wall_offset_ms() > max,
+        }
     }
 }

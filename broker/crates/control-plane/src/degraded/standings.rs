@@ -18,7 +18,7 @@ use corelog_base::limits::CLOCKS_APART_MS_MAX;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_remote_log::{Job, probe};
 use corelog_step::Cx;
-use corelog_step::fitness::Fitness;
+use corelog_step::fitness::{ClockBound, Fitness};
 
 use super::peer::Peer;
 
@@ -120,7 +120,11 @@ impl OwnStanding {
             (cx.now.wall_offset_ms() / 1_000 * 1_000).saturating_add(CLOCKS_APART_MS_MAX);
         let is_ahead = clocks.is_own_wrong() && !clocks.is_own_confirmed();
         let fitness = Fitness {
-            wall_offset_ms_max: Some(if is_ahead { i64::MIN } else { tolerated_ms }),
+            clock_bound: if is_ahead {
+                ClockBound::Ahead
+            } else {
+                ClockBound::OffsetMsMax(tolerated_ms)
+            },
             clock_lead_ms: own_lead_ms(cx, peers),
             is_clock_confirmed: clocks.is_own_confirmed() || is_planted(Bug::OwnClockTrusted),
             is_clock_wrong: clocks.is_own_wrong(),

@@ -478,7 +478,7 @@ impl PartitionQueuesHandler<'_> {
         }
 
         // A clock that is ahead would deliver delayed jobs early. Another replica takes over if it stays ahead.
-        let is_early = lane.is_replicated() && cx.fitness.may_be_ahead(cx.now);
+        let is_early = lane.is_replicated() && cx.fitness.clock_bound.may_be_ahead(cx.now);
         self.serve_waiters(cx, connections, is_writable && !is_early);
         for ActiveQueue { queue, problems, .. } in self.state.queues.values_mut() {
             problems.observe(&self.context, queue);
