@@ -131,8 +131,14 @@ impl RecordSummary {
             has_keys: true,
             delays: Delays::default(),
         };
+        // The records are paid for together, because each takes only a few nanoseconds. The caller ignores the
+        // error if the effort is exhausted.
+        if !effort.spend_on_items(u64::from(header.record_count).min(records.len() as u64)) {
+            return Err(BatchError::Record { index: 0, fault: RecordFault::HeaderCount });
+        }
+        let mut delays = Delays::default();
         for index in 0..header.record_count {
-            let may_read = |headers| effort.spend_on_items(1 + headers);
+            let may_read = |headers| headers == 0 || effort.spend_on_items(headers);
             let bytes_before = records.len();
             let record = take_produced(&mut records, header, index, may_read)?;
             summary.record_bytes_max = summary.record_bytes_max.max(bytes_before - records.len());
@@ -142,11 +148,11 @@ impl RecordSummary {
             summary.max_timestamp = summary.max_timestamp.max(record.timestamp);
             summary.has_keys &= record.key.is_some();
             if record.headers().len() > 0 {
-                summary.delays.add(record.headers());
+                delays.add(record.headers());
             }
         }
         match records.len() {
-            0 => Ok(summary),
+            0 => Ok(Self { delays, ..summary }),
             bytes => Err(BatchError::TrailingBytes { bytes: bytes as u64 }),
         }
     }

@@ -223,11 +223,8 @@ impl<'a> Record<'a> {
             return Err(RecordFault::HeaderCount);
         }
         let headers = Headers { remaining: count as u32, bytes: inner };
-        for _ in 0..count {
-            check_header(&mut inner)?;
-        }
         if !inner.is_empty() {
-            return Err(RecordFault::Length);
+            check_headers(inner, count)?;
         }
         Ok(Self { offset_delta: offset_delta as u32, timestamp, key, value, headers })
     }
@@ -270,6 +267,15 @@ fn take_nullable<'a>(inner: &mut &'a [u8]) -> Result<Option<&'a [u8]>, RecordFau
         len if len == u64::from(NULL) => Ok(None),
         len => split(inner, decode_length(len)).map(Some).ok_or(RecordFault::Length),
     }
+}
+
+/// Checks that `bytes` are exactly `count` headers. Most records have none, and are parsed faster without this code.
+#[inline(never)]
+fn check_headers(mut bytes: &[u8], count: u64) -> Result<(), RecordFault> {
+    for _ in 0..count {
+        check_header(&mut bytes)?;
+    }
+    if bytes.is_empty() { Ok(()) } else { Err(RecordFault::Length) }
 }
 
 /// Checks a header as [`take_header`] does. A batch can have 8 million headers, so this avoids a function call for

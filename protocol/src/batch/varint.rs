@@ -49,6 +49,7 @@ fn take_varint_within<const BYTES_MAX: usize>(bytes: &mut &[u8]) -> Result<u64, 
     Ok(value)
 }
 
+#[cold]
 fn split_long_varint<const BYTES_MAX: usize>(bytes: &[u8]) -> Result<(u64, &[u8]), RecordFault> {
     let mut value = 0;
     for (index, &byte) in bytes.iter().take(BYTES_MAX).enumerate() {
