@@ -8,7 +8,7 @@ use corelog_base::io::connection::Conn;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::SLICE_WORK;
 use corelog_base::log_limit::OncePerMinute;
-use corelog_kafka::{ClientFamily, Exchange, Need, Progress, Surroundings};
+use corelog_kafka::{ClientFamily, Exchange, Need, Progress};
 use corelog_step::Cx;
 use corelog_step::effect::Effect;
 use corelog_step::turns::{Demand, Turn, Turns};
@@ -151,10 +151,8 @@ impl ExchangeRunner<'_> {
         self.exchanges.cancel_wake(conn, exchange);
         exchange.set_session_room(cx.room_for_sessions(session.borrowed.loan()));
         let room_bytes = session.borrowed.room(cx);
-        let progress = exchange.poll(Surroundings {
-            room_bytes,
-            ..surroundings(cx, &session.grants, session.listener)
-        });
+        let progress =
+            exchange.poll(surroundings(cx, &session.grants, session.listener, room_bytes));
         let (has_calls, denial) = (exchange.has_calls(), exchange.take_denial());
         self.exchanges.sleeping.extend(exchange.wake_at().map(|at| (at, conn)));
         let need = exchange.take_need();

@@ -128,6 +128,7 @@ fn surroundings<'a>(
     cx: &'a Cx<'_>,
     grants: &'a Grants,
     listener: ListenerName,
+    room_bytes: usize,
 ) -> Surroundings<'a> {
     let config = &*cx.config;
     let identity = Identity {
@@ -150,7 +151,7 @@ fn surroundings<'a>(
         view: cx.view,
         grants,
         now: cx.now,
-        room_bytes: cx.room(),
+        room_bytes,
     }
 }
 

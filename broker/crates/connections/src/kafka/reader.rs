@@ -8,7 +8,7 @@ use corelog_base::io::random::Random;
 use corelog_base::limits::{KAFKA_PRODUCE_BYTES_MAX, KAFKA_REQUEST_BYTES_MAX, RECEIVE_BYTES};
 use corelog_kafka::codec::DecodeError;
 use corelog_kafka::message::Api;
-use corelog_kafka::{BatchToAppend, Exchange, ProduceStep, Produces, Surroundings, message};
+use corelog_kafka::{BatchToAppend, Exchange, ProduceStep, Produces, message};
 use corelog_protocol::preamble::PREAMBLE_MAGIC;
 use corelog_protocol::produce::Intent;
 use corelog_step::Cx;
@@ -77,7 +77,6 @@ impl KafkaReader<'_> {
     pub fn next_batch(&mut self, cx: &mut Cx<'_>, unparsed: &mut Unparsed) -> Option<KafkaBatch> {
         let conn = unparsed.conn();
         let end = loop {
-            self.responder().send_finished_produces(cx, conn);
             let Some(session) = self.sessions.answerable(conn) else { break ParseEnd::Closed };
             let rest = match unparsed.next_bytes(cx, session) {
                 Ok(rest) => Some(rest),
@@ -117,6 +116,7 @@ impl KafkaReader<'_> {
                     // bytes are still being dropped.
                     session.incoming.skip += bytes.saturating_sub(have) as u64;
                     unparsed.consume(session, bytes.min(have));
+                    let has_request_ended = !session.is_within_kafka_request();
 
                     if session.slot.is_none()
                         && !session.phase.is_before_login()
@@ -124,12 +124,22 @@ impl KafkaReader<'_> {
                     {
                         self.sessions.close(cx, conn, true);
                     }
+                    // Its batches may all have their results by now.
+                    if has_request_ended {
+                        self.responder().send_finished_produces(cx, conn);
+                    }
                 }
                 Ok(Read::Denied(bytes)) => {
                     unparsed.consume(session, bytes);
                     self.note_denied_produce(cx, conn);
                 }
-                Ok(Read::Batch(batch)) => return rest.map(|rest| request_of(session, rest, batch)),
+                Ok(Read::Batch(batch)) => {
+                    if batch.item_bytes > 0 {
+                        cx.work.add(cost::FRAME / 2);
+                        unparsed.consume(session, batch.item_bytes);
+                    }
+                    return rest.map(|rest| request_of(session, rest, batch));
+                }
                 Ok(Read::Need(_)) if have == 0 => {
                     self.sessions.watch(conn);
                     break ParseEnd::Empty;
@@ -274,10 +284,7 @@ fn read_next(
                 peer.socket_address().ip(),
                 opened_at,
                 random,
-                Surroundings {
-                    room_bytes: borrowed.room(cx),
-                    ..surroundings(cx, grants, listener)
-                },
+                surroundings(cx, grants, listener, borrowed.room(cx)),
             )
             .inspect_err(|_| undecoded_bytes = Some(request.len()))
         };
@@ -322,9 +329,10 @@ fn read_next(
         // The response grows with each partition of the request.
         Read::NeedHeap(RECEIVE_BYTES)
     } else {
+        // The limits below bound a Produce request, so it needs no room of its own.
         match kafka
             .produces
-            .read(bytes, &surroundings(cx, grants, listener))
+            .read(bytes, &surroundings(cx, grants, listener, 0))
             .map_err(|error| error.to_string())?
         {
             ProduceStep::Consumed(bytes) => Read::Consumed(bytes),
@@ -404,9 +412,9 @@ fn begin_request(
 }
 
 fn request_of(session: &Session, rest: Piece, batch: BatchToAppend) -> KafkaBatch {
-    let BatchToAppend { number, header, dialect, range } = batch;
+    let BatchToAppend { number, header, dialect, item_bytes, range } = batch;
     let batch = Batch::Received {
-        piece: Piece::new(rest.slot, rest.start as usize + range.start, range.len()),
+        piece: Piece::new(rest.slot, rest.start as usize + item_bytes + range.start, range.len()),
         first_byte_at: session.incoming.first_byte_at,
         last_byte_at: session.incoming.last_byte_at,
     };

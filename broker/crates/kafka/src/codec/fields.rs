@@ -5,7 +5,7 @@ use corelog_base::io::memory::Piece;
 use super::{DecodeError, Reader, Writer};
 
 /// Maximum string length in all versions.
-const STRING_BYTES_MAX: usize = i16::MAX as usize;
+pub(super) const STRING_BYTES_MAX: usize = i16::MAX as usize;
 
 /// A value that can be part of a message.
 pub trait Field: Sized {
@@ -166,11 +166,7 @@ impl<T: Field> Field for Vec<T> {
 impl Nullable for String {
     /// Replaces invalid UTF-8, as Kafka does.
     fn read_nullable(reader: &mut Reader<'_>) -> Result<Option<Self>, DecodeError> {
-        let Some(len) = reader.string_length()? else { return Ok(None) };
-        if len > STRING_BYTES_MAX {
-            return Err(DecodeError::TooLarge);
-        }
-        let text = Self::from_utf8_lossy(reader.take(len)?);
+        let Some(text) = reader.string_bytes()?.map(Self::from_utf8_lossy) else { return Ok(None) };
         reader.charge(text.len())?;
         Ok(Some(text.into_owned()))
     }
@@ -178,8 +174,7 @@ impl Nullable for String {
     /// Truncates a string that is too long, such as an error message that quotes client input.
     fn write_nullable(value: Option<&Self>, writer: &mut Writer) {
         let text = value.map(|text| &text[..text.floor_char_boundary(STRING_BYTES_MAX)]);
-        writer.string_length(text.map(str::len));
-        writer.put(text.unwrap_or_default().as_bytes());
+        writer.string_bytes(text.map(str::as_bytes));
     }
 }
 

@@ -5,6 +5,7 @@ use std::ops::RangeBounds;
 
 use corelog_base::limits::{PARTITIONS_MAX, TOPICS_MAX};
 
+use super::fields::STRING_BYTES_MAX;
 use super::{Field, Version};
 
 const SASL_HANDSHAKE_KEY: i16 = 17;
@@ -139,12 +140,16 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads the length of a string. Returns `None` for null.
-    pub(super) fn string_length(&mut self) -> Result<Option<usize>, DecodeError> {
-        match self.version.is_flexible {
-            true => self.length(),
-            false => Ok(usize::try_from(self.read::<i16>()?).ok()),
+    /// Reads a string without decoding or copying it. Returns `None` for null.
+    pub(crate) fn string_bytes(&mut self) -> Result<Option<&'a [u8]>, DecodeError> {
+        let len = match self.version.is_flexible {
+            true => self.length()?,
+            false => usize::try_from(self.read::<i16>()?).ok(),
+        };
+        if len.is_some_and(|len| len > STRING_BYTES_MAX) {
+            return Err(DecodeError::TooLarge);
         }
+        len.map(|len| self.take(len)).transpose()
     }
 
     /// Reads the tagged fields that end a struct. `read_field` receives each tag with a reader for that field, and may

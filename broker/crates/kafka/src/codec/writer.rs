@@ -113,7 +113,7 @@ impl Writer {
     }
 
     /// Writes the length of an array or a byte string. `None` means null.
-    pub(super) fn length(&mut self, len: Option<usize>) {
+    pub(crate) fn length(&mut self, len: Option<usize>) {
         let len = len.map_or(-1, |len| i32::try_from(len).unwrap_or(i32::MAX));
         match self.version.is_flexible {
             true => self.varint(len.cast_unsigned().wrapping_add(1)),
@@ -121,12 +121,14 @@ impl Writer {
         }
     }
 
-    /// Writes a string length, which must be below 2^15. `None` means null.
-    pub(super) fn string_length(&mut self, len: Option<usize>) {
+    /// Writes a string, which must have fewer than 2^15 bytes. `None` means null.
+    pub(crate) fn string_bytes(&mut self, text: Option<&[u8]>) {
+        let len = text.map(<[u8]>::len);
         match self.version.is_flexible {
             true => self.length(len),
             false => self.write(&len.map_or(-1, |len| i16::try_from(len).unwrap_or(i16::MAX))),
         }
+        self.put(text.unwrap_or_default());
     }
 
     /// Writes the tagged fields that end a struct. `add` must add them in ascending tag order.

@@ -79,10 +79,19 @@ pub struct RequestHeader {
 impl RequestHeader {
     /// Reads the fields common to all header versions. Continue with [`Self::begin_body`].
     pub fn read(bytes: &[u8], heap_bytes_max: usize) -> Result<(Self, Reader<'_>), DecodeError> {
+        let (header, mut reader) = Self::read_until_client_id(bytes, heap_bytes_max)?;
+        let client_id = reader.read::<Option<String>>()?.unwrap_or_default();
+        Ok((Self { client_id, ..header }, reader))
+    }
+
+    /// Leaves the client id empty, and the reader at it.
+    pub(crate) fn read_until_client_id(
+        bytes: &[u8],
+        heap_bytes_max: usize,
+    ) -> Result<(Self, Reader<'_>), DecodeError> {
         let mut reader = Reader::new(bytes, NOT_FLEXIBLE, heap_bytes_max).for_request();
         let (key, version, correlation) = (reader.read()?, reader.read()?, reader.read()?);
-        let client_id = reader.read::<Option<String>>()?.unwrap_or_default();
-        Ok((Self { key, version, correlation, client_id }, reader))
+        Ok((Self { key, version, correlation, client_id: String::new() }, reader))
     }
 
     /// Skips the rest of the header, and sets the reader to the request's version.
@@ -126,20 +135,20 @@ pub fn decode_request<R: Api>(
 
 /// Encodes a response as a broker would send it, including the length prefix.
 pub fn encode_response<R: Api>(response: &R::Response, version: i16, correlation: i32) -> Encoded {
-    encode_answer::<R>(response, version, correlation)
+    encode_answer::<R>(version, correlation, |writer| writer.write(response))
 }
 
-/// Like [`encode_response`], for any value with the same encoding as the response.
+/// Like [`encode_response`], for a function that writes the response's fields.
 pub(crate) fn encode_answer<R: Api>(
-    response: &impl Field,
     version: i16,
     correlation: i32,
+    write: impl FnOnce(&mut Writer),
 ) -> Encoded {
     Writer::message(response_header_version::<R>(version), |writer| {
         writer.write(&correlation);
         writer.tagged_fields(|_| {});
         writer.set_version(R::version(version));
-        writer.write(response);
+        write(writer);
     })
 }
 

@@ -112,7 +112,9 @@ pub struct BatchToAppend {
     pub number: u64,
     pub header: Produce,
     pub dialect: Dialect,
-    /// Position of the batch, excluding its prefix, in the bytes that were read. All bytes up to its end are consumed.
+    /// Size of the items before the batch. They are consumed, even if the batch has to wait.
+    pub item_bytes: usize,
+    /// Position of the batch, excluding its prefix, in the bytes after those items.
     pub range: Range<usize>,
 }
 
@@ -182,12 +184,12 @@ impl Produces {
                 return Ok(self.skip_refused_batch(bytes, len, error));
             }
             return Ok(match bytes.get(..len) {
-                Some(batch) => self.read_batch(batch, shard),
+                Some(batch) => self.read_batch(0, batch, shard),
                 None => ProduceStep::Need(len),
             });
         }
 
-        // The caller's checks cost more than an item, so they run once for all items between two batches.
+        // The caller's checks cost more than an item, so they run once for a batch and the items before it.
         let mut used = 0;
         for _ in 0..ITEMS_PER_READ {
             match self.read_item(&bytes[used..], shard)? {
@@ -200,7 +202,16 @@ impl Produces {
                 break;
             }
         }
-        Ok(ProduceStep::Consumed(used))
+
+        let accepted = self.arriving.as_ref().filter(|arriving| arriving.refused_with.is_none());
+        Ok(
+            match accepted
+                .and_then(|arriving| bytes.get(used..used + arriving.stream.records_len()?))
+            {
+                Some(batch) => self.read_batch(used, batch, shard),
+                None => ProduceStep::Consumed(used),
+            },
+        )
     }
 
     /// Reads one item other than a batch.
@@ -222,7 +233,7 @@ impl Produces {
                 self.held_bytes += request.held_bytes();
                 self.open.push_back(request);
             }
-            Item::Topic(name) => {
+            Item::Topic { name, partition_count } => {
                 // Check the permission now, although `dispatch` checks each batch too. Otherwise an error returned
                 // before `dispatch` would reveal that the topic exists.
                 let may_write =
@@ -234,7 +245,9 @@ impl Produces {
                         }
                     };
                 let topic = match &name {
-                    TopicName::Name(name) => ids::topic_by_name(shard.view, name, may_write),
+                    TopicName::Name(name) => {
+                        ids::topic_by_name(shard.view, &String::from_utf8_lossy(name), may_write)
+                    }
                     TopicName::Id(id) => {
                         let cluster = ids::kafka_cluster(
                             shard.identity.cluster,
@@ -247,7 +260,7 @@ impl Produces {
                     || topic.is_ok_and(|topic| !topic.other_lanes.is_empty());
                 arriving.topic = topic.cloned();
                 arriving.partition = NamedPartition::first_of(&name);
-                self.extend_last(|request| request.add_topic(name));
+                self.extend_last(|request| request.add_topic(name, partition_count));
                 if self.denial.is_some() {
                     return Ok(ProduceStep::Denied(used));
                 }
@@ -317,7 +330,12 @@ impl Produces {
         ProduceStep::Consumed(len)
     }
 
-    fn read_batch(&mut self, batch: &[u8], shard: &Surroundings<'_>) -> ProduceStep {
+    fn read_batch(
+        &mut self,
+        item_bytes: usize,
+        batch: &[u8],
+        shard: &Surroundings<'_>,
+    ) -> ProduceStep {
         let CurrentBatch { number, partition, header, may_lack_predecessor } =
             self.note_batch(batch);
         let request = self.open.back().expect("its head was read");
@@ -326,7 +344,7 @@ impl Produces {
         if let Err(refusal) = check_prefix(batch, header.as_ref(), version) {
             self.enter_result(number, Err(refusal), shard.view);
             self.pass_batch();
-            return ProduceStep::Consumed(batch.len());
+            return ProduceStep::Consumed(item_bytes + batch.len());
         }
         let check_compressed = shard.settings.check_compressed;
         ProduceStep::Batch(BatchToAppend {
@@ -337,6 +355,7 @@ impl Produces {
                 may_lack_predecessor,
                 may_join: version >= JOINS_FROM,
             },
+            item_bytes,
             range: PREFIX_BYTES..batch.len(),
         })
     }

@@ -11,11 +11,10 @@ use smallvec::SmallVec;
 
 use super::stream::TopicName;
 use super::unconfirmed::Sequenced;
-use crate::codec::Encoded;
+use crate::codec::{Encoded, Writer};
 use crate::message::{
-    LeaderIdAndEpoch, NodeEndpoint, ProduceRequest, ProduceResponse,
-    ProduceResponseBatchIndexAndErrorMessage, ProduceResponsePartition, ProduceResponseTopic,
-    RequestHeader, encode_response,
+    LeaderIdAndEpoch, NodeEndpoint, ProduceRequest, ProduceResponseBatchIndexAndErrorMessage,
+    ProduceResponsePartition, RequestHeader, encode_answer,
 };
 use crate::{KafkaError, ids};
 
@@ -24,13 +23,17 @@ use crate::{KafkaError, ids};
 const TIMEOUT_MS_MIN: i32 = 1_000;
 /// The first version whose clients know `KAFKA_STORAGE_ERROR`.
 const STORAGE_ERROR_FROM: i16 = 4;
+/// The first version whose response can give the addresses of new leaders.
+const NODE_ENDPOINTS_FROM: i16 = 10;
 
 /// Estimated heap bytes of a request and, in the following constants, of its parts. The estimates include the lists'
 /// spare capacity.
 const REQUEST_BYTES: usize = 512;
-const TOPIC_BYTES: usize = 2 * size_of::<ProduceResponseTopic>() + PARTITION_BYTES;
+const TOPIC_BYTES: usize = 2 * size_of::<OpenTopic>() + PARTITION_BYTES;
 const PARTITION_BYTES: usize =
     2 * (size_of::<ProduceResponsePartition>() + size_of::<OpenPartition>());
+/// A topic's partition count is not trusted beyond this, because its partitions may never arrive.
+const PARTITIONS_RESERVED_MAX: usize = 16;
 const RECORD_ERROR_BYTES: usize = size_of::<ProduceResponseBatchIndexAndErrorMessage>();
 
 /// A Produce request that has no response yet. Thousands may wait for one fsync, so a request with a single batch keeps
@@ -134,7 +137,8 @@ impl OpenProduce {
         self.open_count == 0
     }
 
-    pub fn add_topic(&mut self, name: TopicName) {
+    pub fn add_topic(&mut self, name: TopicName, partition_count: usize) {
+        self.partitions.reserve(partition_count.min(PARTITIONS_RESERVED_MAX));
         self.held_bytes += match &name {
             TopicName::Name(name) => TOPIC_BYTES + name.len(),
             TopicName::Id(_) => TOPIC_BYTES,
@@ -261,35 +265,35 @@ impl OpenProduce {
         match self.durability {
             Some(Durability::None) if self.has_error => Finished::FailedWithoutAcks,
             Some(Durability::None) => Finished::WithoutAcks,
-            _ => {
-                let Self { topics, partitions, node_endpoints, version, correlation, .. } = self;
-                let mut answers = partitions.into_iter().map(OpenPartition::into_answer);
-                let topics = topics.into_iter().filter(|topic| topic.partition_count > 0);
-                let responses = topics.map(|topic| topic.into_answer(&mut answers)).collect();
-                let response =
-                    ProduceResponse { responses, throttle_time_ms: throttle_ms, node_endpoints };
-                Finished::Response(encode_response::<ProduceRequest>(
-                    &response,
-                    version,
-                    correlation,
-                ))
-            }
+            _ => Finished::Response(encode_answer::<ProduceRequest>(
+                self.version,
+                self.correlation,
+                |writer| self.write(writer, throttle_ms),
+            )),
         }
     }
-}
 
-impl OpenTopic {
-    /// Takes this topic's partitions from the front of `answers`.
-    fn into_answer(
-        self,
-        answers: impl Iterator<Item = ProduceResponsePartition>,
-    ) -> ProduceResponseTopic {
-        let partition_responses = answers.take(self.partition_count).collect();
-        let unnamed = ProduceResponseTopic { partition_responses, ..Default::default() };
-        match self.name {
-            TopicName::Name(name) => ProduceResponseTopic { name, ..unnamed },
-            TopicName::Id(topic_id) => ProduceResponseTopic { topic_id, ..unnamed },
+    /// Writes the fields of a [`crate::message::ProduceResponse`], without building its lists.
+    fn write(self, writer: &mut Writer, throttle_ms: i32) {
+        let mut answers = self.partitions.into_iter().map(OpenPartition::into_answer);
+        let topics = self.topics.iter().filter(|topic| topic.partition_count > 0);
+        writer.length(Some(topics.clone().count()));
+        for topic in topics {
+            match &topic.name {
+                TopicName::Name(name) => writer.string_bytes(Some(name)),
+                TopicName::Id(id) => writer.write(id),
+            }
+            writer.length(Some(topic.partition_count));
+            answers.by_ref().take(topic.partition_count).for_each(|answer| writer.write(&answer));
+            writer.tagged_fields(|_| {});
         }
+
+        writer.write(&throttle_ms);
+        writer.tagged_fields(|tagged| {
+            if tagged.is_in(NODE_ENDPOINTS_FROM..) && !self.node_endpoints.is_empty() {
+                tagged.add(0, &self.node_endpoints);
+            }
+        });
     }
 }
 

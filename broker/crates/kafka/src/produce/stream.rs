@@ -7,6 +7,8 @@
 //! partition = partition head, records, end
 //! ```
 
+use smallvec::SmallVec;
+
 use crate::codec::{DecodeError, Reader, Uuid, Version};
 use crate::message::{Api, ProduceRequest, RequestHeader};
 
@@ -43,7 +45,10 @@ pub(super) enum Item {
         acks: i16,
         timeout_ms: i32,
     },
-    Topic(TopicName),
+    Topic {
+        name: TopicName,
+        partition_count: usize,
+    },
     /// The partition's records are next: see [`Stream::records_len`].
     Partition {
         index: i32,
@@ -59,7 +64,8 @@ pub(super) enum Item {
 
 #[derive(Debug)]
 pub(super) enum TopicName {
-    Name(String),
+    /// The bytes as the client sent them. A usual name needs no allocation.
+    Name(SmallVec<[u8; 32]>),
     Id(Uuid),
 }
 
@@ -136,12 +142,14 @@ impl Stream {
             Next::TopicOrEnd => {
                 let name = match reader.is_in(TOPIC_IDS_FROM..) {
                     true => TopicName::Id(reader.read()?),
-                    false => TopicName::Name(reader.read()?),
+                    false => TopicName::Name(SmallVec::from_slice(
+                        reader.string_bytes()?.ok_or(DecodeError::UnexpectedNull)?,
+                    )),
                 };
                 self.left_topics -= 1;
                 self.left_partitions = reader.length()?.ok_or(DecodeError::UnexpectedNull)?;
                 self.next = Next::PartitionOrEnd;
-                Item::Topic(name)
+                Item::Topic { name, partition_count: self.left_partitions }
             }
             Next::PartitionOrEnd if self.left_partitions == 0 => {
                 reader.skip_tagged_fields()?;
@@ -166,10 +174,11 @@ impl Stream {
     }
 
     fn read_head<'b>(&mut self, bytes: &'b [u8]) -> Result<(Item, &'b [u8]), DecodeError> {
-        let (header, mut reader) = RequestHeader::read(bytes, ITEM_BYTES_MAX)?;
+        let (header, mut reader) = RequestHeader::read_until_client_id(bytes, ITEM_BYTES_MAX)?;
+        let _client_id = reader.string_bytes()?;
         header.begin_body::<ProduceRequest>(&mut reader)?;
         // Skip the transactional id, because it can be looked up from a transactional batch's producer id.
-        let _transactional_id: Option<String> = reader.read()?;
+        let _transactional_id = reader.string_bytes()?;
         let (acks, timeout_ms) = (reader.read()?, reader.read()?);
         self.version = ProduceRequest::version(header.version);
         self.left_topics = reader.length()?.ok_or(DecodeError::UnexpectedNull)?;

@@ -74,7 +74,7 @@ pub(super) struct Unconfirmed(BTreeMap<(NamedPartition, ProducerId), Run>);
 impl NamedPartition {
     pub fn first_of(topic: &TopicName) -> Self {
         let bytes = match topic {
-            TopicName::Name(name) => name.as_bytes(),
+            TopicName::Name(name) => name.as_slice(),
             TopicName::Id(id) => &id.0,
         };
         Self { topic: crc32c(bytes), index: 0 }

@@ -52,6 +52,7 @@ mod tests {
     use crate::codec::Records;
     use crate::message::{
         Api, FetchRequest, FetchResponsePartition, FetchResponseTopic, encode_answer,
+        encode_response,
     };
 
     #[test]
@@ -72,8 +73,8 @@ mod tests {
             let topics = Some(WrittenTopics { count: 2, writer });
             let answer = FetchAnswer { response: response.clone(), topics };
 
-            let written = encode_answer::<FetchRequest>(&answer, version, 1);
-            let ordinary = encode_answer::<FetchRequest>(&response, version, 1);
+            let written = encode_answer::<FetchRequest>(version, 1, |writer| writer.write(&answer));
+            let ordinary = encode_response::<FetchRequest>(&response, version, 1);
             assert_eq!(written.bytes, ordinary.bytes, "version {version}");
             assert_eq!(written.batches, ordinary.batches, "version {version}");
         }

@@ -184,7 +184,9 @@ fn start_with<R: Api, A: Field + From<R::Response>>(
     let broker = broker.clone();
     Ok(Box::pin(async move {
         let response = answer(&broker, request).await;
-        encode_answer::<R>(&response, broker.version(), broker.header().correlation)
+        encode_answer::<R>(broker.version(), broker.header().correlation, |writer| {
+            writer.write(&response)
+        })
     }))
 }
 
