@@ -96,6 +96,9 @@ pub enum Bug {
     /// The buffer of an incomplete frame is not released when its connection closes. Checked by `check/memory.rs`
     /// (I12): a stopped shard holds no buffer.
     SlotLeaked,
+    /// A read takes no reference to its buffer, which is then reused while a send or the cache needs it. Checked by the
+    /// pool in `testkit/src/memory.rs`: no buffer is used after its last release.
+    SlotReusedEarly,
     /// When a log stops, it leaves one of its files open. Checked by `check/memory.rs` (I12): a stopped shard has no
     /// open file.
     StoppedLogKeepsFile,
@@ -404,6 +407,7 @@ impl Bug {
         Bug::BudgetIgnored,
         Bug::AccountsShareOneBound,
         Bug::SlotLeaked,
+        Bug::SlotReusedEarly,
         Bug::StoppedLogKeepsFile,
         Bug::DuplicateAppended,
     ];

@@ -506,6 +506,8 @@ fn reads_max(config: &LogConfig) -> usize {
 
 /// Adds a piece to `pieces`. The caller owns the new reference to its slot.
 fn hand_out(memory: &mut dyn Memory, piece: Piece, pieces: &mut Vec<Piece>) {
-    memory.retain(piece.slot);
+    if !is_planted(Bug::SlotReusedEarly) {
+        memory.retain(piece.slot);
+    }
     pieces.push(piece);
 }

@@ -66,6 +66,7 @@ caught! {
     uncommitted_records_that_are_served_are_caught: UncommittedServed,
     retention_that_is_too_eager_is_caught: RetentionTooEager,
     a_torn_tail_that_is_kept_is_caught: TornTailKept,
+    a_buffer_that_is_reused_too_early_is_caught: SlotReusedEarly,
     a_memory_budget_that_is_ignored_is_caught: BudgetIgnored,
     refusal_for_the_memory_of_another_account_is_caught: AccountsShareOneBound,
     a_buffer_that_leaks_is_caught: SlotLeaked,
