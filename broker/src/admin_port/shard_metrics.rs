@@ -160,6 +160,8 @@ pub const METRICS: &[(&str, &str, &str)] = &[
     ("driver_disk_others", "driver_disk_others_total", "Other disk I/O requests, such as opening or removing a file."),
     ("driver_loop_passes", "driver_loop_passes_total", "Passes of the shard's event loop."),
     ("driver_loop_waits", "driver_loop_waits_total", "Event loop passes after which the shard had nothing left to do."),
+    ("driver_shard_messages", "driver_shard_messages_total", "Messages to other shards of the broker. One message can carry many forwarded batches."),
+    ("driver_shard_wakeups", "driver_shard_wakeups_total", "Signals that woke another shard for such messages."),
     ("driver_sockets_handed_over", "driver_sockets_handed_over_total", "Connections handed over to the shard \
         that the client named."),
     ("driver_preambles_refused", "driver_preambles_refused_total", "Connections closed because \

@@ -313,6 +313,9 @@ impl Connections {
 #[inline(never)]
 fn reply_to_shard(cx: &mut Cx<'_>, to: ShardId, token: Token, result: Result<Reply, Refusal>) {
     let result = match result {
+        Ok(Reply::Produced(_) | Reply::ProducedWithoutAck) => {
+            return cx.effects.send_produce(to, ShardMessage::Reply { token, result }, false);
+        }
         // Each shard has a pool of its own, so the entries must be copied.
         Ok(Reply::Fetched { partitions, payload }) => Ok(Reply::Fetched {
             partitions,

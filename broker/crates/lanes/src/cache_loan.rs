@@ -1,9 +1,9 @@
 //! Lends a shard's idle memory to the tail caches of its lanes, so that a consumer or follower that is seconds or
 //! minutes behind needs no disk read.
 //!
-//! Each lane has a small cache of its own. Write groups beyond that size are surplus. This file evicts them when they are
-//! old or no longer readable, when the shard needs the memory, or when the pool could only grow by making the shard wait for new pages. The oldest
-//! go first, across all lanes.
+//! Each lane has a small cache of its own. Write groups beyond that size are surplus. This file evicts them when they
+//! are old or have no readers, when the shard needs the memory, or when the pool could only grow by making the shard
+//! wait for new pages. The oldest go first, across all lanes.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_step::Cx;
@@ -87,6 +87,7 @@ impl CacheLoan {
             while evictions_left > 0
                 && let Some(written_at) = self.caches[at].oldest_surplus
                 && (written_at + SURPLUS_AGE_MAX <= cx.now.monotonic
+                    || !may_have_readers(&lanes[at], cx.now.monotonic)
                     || !lanes[at].log().is_oldest_cached_useful())
             {
                 self.evict(cx, lanes, at, written_at);
@@ -101,4 +102,9 @@ impl CacheLoan {
         lanes[at].log_mut().evict_cache_surplus(cx.memory, written_until);
         self.recount(lanes, at);
     }
+}
+
+/// Consumers read from the leader unless they name a rack, so most followers would fill their caches for nobody.
+fn may_have_readers(lane: &Lane, now: Monotonic) -> bool {
+    !lane.is_led_elsewhere() || lane.served_at().is_some_and(|at| now < at + SURPLUS_AGE_MAX)
 }

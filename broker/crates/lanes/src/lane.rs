@@ -90,6 +90,7 @@ pub struct Lane {
     /// Counts the bytes and records that were appended and served here. While this replica is the leader, also tracks
     /// their rates per second.
     pub(super) traffic: Traffic,
+    served_at: Option<Monotonic>,
     pub(super) meter: Option<Meter>,
     lost: LostRanges,
     /// The disk move for which this log has started copying.
@@ -118,6 +119,7 @@ impl Lane {
             load_readers: BTreeMap::new(),
             reads_to_retry: VecDeque::new(),
             traffic: Traffic::default(),
+            served_at: None,
             meter: None,
             lost: LostRanges::default(),
             disk_move: None,
@@ -328,8 +330,14 @@ impl Lane {
         self.traffic.on_taken(bytes, records);
     }
 
-    pub fn count_served(&mut self, bytes: u64) {
+    pub fn count_served(&mut self, now: Monotonic, bytes: u64) {
         self.traffic.on_served(bytes);
+        self.served_at = Some(now);
+    }
+
+    /// When a consumer last got records from this replica.
+    pub(crate) fn served_at(&self) -> Option<Monotonic> {
+        self.served_at
     }
 
     /// Notes that a reader has reached records that are missing from every replica.

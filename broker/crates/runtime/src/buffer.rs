@@ -35,9 +35,22 @@ impl Buffer {
     /// # Panics
     /// If `len` is 0.
     pub fn new(len: usize) -> Self {
+        Self::allocate(len, huge_pages::suits(len))
+    }
+
+    /// Like [`Self::new`], for a small buffer that is one of very many.
+    ///
+    /// # Panics
+    /// If `len` is 0, or larger than a huge page.
+    pub fn on_huge_pages(len: usize) -> Self {
+        // A freed buffer's pages are discarded, so it must not share one. Some kernels have pages of 64 KiB.
+        Self::allocate(len, len.is_multiple_of(rustix::param::page_size()))
+    }
+
+    fn allocate(len: usize, is_mapped: bool) -> Self {
         assert!(len > 0);
         let layout = Layout::from_size_align(len, ALIGNMENT_BYTES).expect("a length below 2^63");
-        let (start, mapping) = if huge_pages::suits(len) {
+        let (start, mapping) = if is_mapped {
             huge_pages::allocate(len).unzip()
         } else {
             // SAFETY: the size is not zero.
@@ -47,6 +60,10 @@ impl Buffer {
         };
         let start = start.unwrap_or_else(|| alloc::handle_alloc_error(layout));
         Self(Rc::new(Allocation { start, layout, mapping, ring_index: Cell::new(None) }))
+    }
+
+    pub fn is_on_huge_pages(&self) -> bool {
+        self.0.mapping.is_some()
     }
 
     /// The address for a system call, which may write there only if the buffer is not shared.

@@ -41,14 +41,14 @@ struct Region {
 /// The start address of a region. The region is mapped until this value is dropped.
 pub(crate) struct Mapping(usize);
 
-/// Whether a buffer of this length is on huge pages.
-pub fn suits(len: usize) -> bool {
+/// Whether a buffer of this length is always on huge pages.
+pub(crate) fn suits(len: usize) -> bool {
     len.is_multiple_of(BUFFER_BYTES_MIN) && len <= HUGE_PAGE_BYTES
 }
 
 /// Returns `len` zeroed bytes and the mapping that keeps them valid, or `None` if the kernel refuses to map more.
 pub(crate) fn allocate(len: usize) -> Option<(NonNull<u8>, Rc<Mapping>)> {
-    assert!(suits(len));
+    assert!(len.is_multiple_of(rustix::param::page_size()) && len <= HUGE_PAGE_BYTES);
     REGIONS.with_borrow_mut(|regions| {
         regions.pop_front_if(|region| region.end - region.start < len);
         if regions.is_empty() {
@@ -71,16 +71,10 @@ pub(crate) unsafe fn discard(start: *mut u8, len: usize) {
     unsafe { libc::madvise(start.cast(), len, libc::MADV_DONTNEED) };
 }
 
-/// Whether this thread can allocate this many bytes without a page fault.
-#[inline]
-pub fn has_prepared(bytes: usize) -> bool {
+/// The number of bytes that this thread can allocate without a page fault.
+pub fn prepared_bytes() -> usize {
     REGIONS.with_borrow(|regions| {
-        let mut sum = 0;
-        bytes == 0
-            || regions.iter().any(|region| {
-                sum += region.prepared_end - region.start;
-                sum >= bytes
-            })
+        regions.iter().map(|region| region.prepared_end - region.start).sum()
     })
 }
 

@@ -90,6 +90,11 @@ pub enum Effect {
     Stopped,
 }
 
+/// The number of effects that are searched for the previous message to a shard.
+const SEARCHED_MAX: usize = 128;
+/// Limits the step in which the other shard handles a [`ShardMessage::Produces`].
+const PRODUCES_MAX: usize = 256;
+
 /// Effects of one step. The buffers are reused from step to step.
 #[derive(Debug, Default)]
 pub struct Effects {
@@ -113,6 +118,23 @@ impl Effects {
         let end = self.pieces.len() as u32;
         assert!(end > start, "an empty send would never complete");
         self.list.push(Effect::Send { conn, pieces: start..end });
+    }
+
+    /// Sends a produce request or its reply, in one [`ShardMessage::Produces`] with the previous ones of this step.
+    pub fn send_produce(&mut self, shard: ShardId, new: ShardMessage, is_new_bulk: bool) {
+        let latest =
+            self.list.iter_mut().rev().take(SEARCHED_MAX).find_map(|effect| match effect {
+                Effect::SendToShard { to, message } if *to == shard => Some(&mut **message),
+                _ => None,
+            });
+        if let Some(ShardMessage::Produces { messages, is_bulk }) = latest
+            && messages.len() < PRODUCES_MAX
+        {
+            *is_bulk &= is_new_bulk;
+            return messages.push(new);
+        }
+        let message = ShardMessage::Produces { messages: vec![new], is_bulk: is_new_bulk };
+        self.push(Effect::SendToShard { to: shard, message: Box::new(message) });
     }
 
     /// Empties both lists but keeps their capacity.

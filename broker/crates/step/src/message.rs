@@ -36,6 +36,12 @@ pub enum ShardMessage {
         token: Token,
         result: Result<Reply, Refusal>,
     },
+    /// One step's produce requests or their replies, which the receiver then also handles in one step.
+    Produces {
+        messages: Vec<Self>,
+        /// All are from bulk producers, so the sender may delay the wake-up while it has more to read.
+        is_bulk: bool,
+    },
     /// The forwarded fetch must be answered now, with the records found so far.
     FinishFetch {
         token: Token,

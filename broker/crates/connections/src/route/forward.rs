@@ -135,7 +135,17 @@ impl Forwards {
             self.interested_shards.entry(token.conn).or_default().insert(shard);
         }
         let read_payer = if is_read { connections.metering().read_payer(token.conn) } else { None };
-        cx.send_to_shard(shard, ShardMessage::Request { token, request: allowed, read_payer });
+        let is_bulk = match request {
+            Request::Produce(ProduceRequest { batch: Batch::Forwarded(bytes), .. }) => {
+                Some(connections.sessions().is_bulk(cx, caller, bytes.len() as u32))
+            }
+            _ => None,
+        };
+        let message = ShardMessage::Request { token, request: allowed, read_payer };
+        match is_bulk {
+            Some(is_bulk) => cx.effects.send_produce(shard, message, is_bulk),
+            None => cx.send_to_shard(shard, message),
+        }
     }
 
     /// Tells the shards that are reading for a connection to stop. Those shards still reply to the requests.

@@ -57,6 +57,14 @@ pub enum Life {
     Dead,
 }
 
+/// Whether a shard may trade latency for throughput.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Load {
+    /// Some producer waits for each of its small records.
+    Quiet,
+    OnlyBulk,
+}
+
 /// One shard, shared by the tasks of its executor.
 pub struct Core {
     inner: RefCell<Inner>,
@@ -195,16 +203,20 @@ impl Inner {
         }
     }
 
-    /// Whether the shard has no producer that waits for each of its small records.
-    pub fn is_only_bulk_expected(&mut self) -> bool {
+    pub fn load(&mut self) -> Load {
         let now = self.schedule.now().monotonic;
-        self.machine.as_shard().is_some_and(|shard| !shard.expects_quiet_producer(now))
+        match self.machine.as_shard() {
+            Some(shard) if !shard.expects_quiet_producer(now) => Load::OnlyBulk,
+            _ => Load::Quiet,
+        }
     }
 
     /// Calls `visit` with each counter of the shard and of the driver, in a fixed order.
     pub fn each_counter(&self, mut visit: impl FnMut(&'static str, u64)) {
         self.machine.each_counter(&mut visit);
-        self.counters.each(visit);
+        self.counters.each(&mut visit);
+        visit("driver_shard_messages", self.mailbox.messages_sent);
+        visit("driver_shard_wakeups", self.mailbox.signals_sent);
     }
 
     /// Returns what to report when the shard has finished its recovery.

@@ -39,7 +39,10 @@ pub async fn sample_loop(core: Rc<Core>) {
         let late = elapsed.saturating_sub(INTERVAL).as_nanos() as u64;
         // A shard that had to wait for its core shares it with other threads, so its own idle time is not free.
         let idle = INTERVAL.saturating_sub(Duration::from_nanos(busy + 4 * waited));
-        core.with(|inner| inner.memory.on_sample(idle));
+        core.with(|inner| {
+            let load = inner.load();
+            inner.memory.on_sample(idle, load);
+        });
         core.deliver(Event::CoreSampled(CoreSample {
             elapsed: Nanos(elapsed.as_nanos() as u64),
             busy: Nanos(busy),

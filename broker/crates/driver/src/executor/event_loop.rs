@@ -56,6 +56,7 @@ pub async fn run(core: Rc<Core>) {
         core.with(|inner| inner.memory.free_excess());
         is_busy = !are_tasks_idle || core.with(|inner| inner.has_work());
         core.with(|inner| {
+            inner.mailbox.end_pass(is_busy);
             inner.counters.loop_passes += 1;
             inner.counters.loop_waits += u64::from(!is_busy);
         });

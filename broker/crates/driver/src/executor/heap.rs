@@ -21,6 +21,14 @@ pub fn trim_if_needed(budget_bytes: usize) {
     }
 }
 
+/// Makes glibc keep 16 MiB of freed memory in each arena, instead of 128 KiB. Records that cross shards are copied to the
+/// heap, and faulting its pages in again for each reply would cost more than the rest of the fetch.
+///
+/// glibc raises its thresholds when it frees a large mapped block. Unlike `mallopt`, that respects the operator's tunables.
+pub fn keep_freed_pages() {
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(8 << 20)));
+}
+
 struct HeapTrimmer {
     /// The resident size of the process after the last trim, or 0 before the first.
     bytes_after_trim: usize,

@@ -8,10 +8,14 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
 
 use corelog_protocol::ids::ShardId;
 use corelog_shard::message::ShardMessage;
 use rustix::event::{EventfdFlags, eventfd};
+
+/// How long a busy shard collects bulk batches for another shard before it wakes that shard.
+const BULK_DELAY_MAX: Duration = Duration::from_millis(2);
 
 /// A message to another shard.
 #[derive(Debug)]
@@ -36,6 +40,12 @@ pub struct Mailbox {
     may_have_mail: bool,
     /// The shards that have got a message, and that this shard has yet to signal.
     to_wake: Vec<usize>,
+    /// Like `to_wake`, for the batches of bulk producers.
+    to_wake_later: Vec<usize>,
+    /// When the oldest of those was sent.
+    delayed_since: Instant,
+    pub messages_sent: u64,
+    pub signals_sent: u64,
 }
 
 struct Recipient {
@@ -66,6 +76,10 @@ impl Mailbox {
             recipients: Arc::clone(&recipients),
             may_have_mail: false,
             to_wake: Vec::new(),
+            to_wake_later: Vec::new(),
+            delayed_since: Instant::now(),
+            messages_sent: 0,
+            signals_sent: 0,
         });
         Ok(mailboxes.collect())
     }
@@ -78,9 +92,26 @@ impl Mailbox {
     /// Sends a message without waiting. No message is dropped while both shards are running. The recipient may sleep
     /// until [`Self::wake_recipients`], so that one wake-up serves all messages of a read.
     pub fn send(&mut self, to: usize, mail: Mail) {
+        let is_bulk = matches!(&mail, Mail::Message(message) if matches!(**message, ShardMessage::Produces { is_bulk: true, .. }));
+        if is_bulk && self.to_wake_later.is_empty() {
+            self.delayed_since = Instant::now();
+        }
+
+        self.messages_sent += 1;
         let is_running = self.recipients[to].sender.send((self.shard, mail)).is_ok();
-        if is_running && self.to_wake.last() != Some(&to) {
-            self.to_wake.push(to);
+        let to_wake = if is_bulk { &mut self.to_wake_later } else { &mut self.to_wake };
+        if is_running && !to_wake.contains(&to) {
+            to_wake.push(to);
+        }
+    }
+
+    /// Called at the end of each pass. A shard that is woken for each read writes and fsyncs a few batches at a time,
+    /// so the recipients of bulk batches sleep while this shard `is_busy`, up to [`BULK_DELAY_MAX`].
+    pub fn end_pass(&mut self, is_busy: bool) {
+        if !self.to_wake_later.is_empty()
+            && (!is_busy || self.delayed_since.elapsed() >= BULK_DELAY_MAX)
+        {
+            self.to_wake.append(&mut self.to_wake_later);
         }
     }
 
@@ -89,6 +120,7 @@ impl Mailbox {
         while let Some(to) = self.to_wake.pop() {
             let recipient = &self.recipients[to];
             if !recipient.is_signaled.swap(true, Ordering::SeqCst) {
+                self.signals_sent += 1;
                 // This fails only after 2^64 signals.
                 _ = rustix::io::write(&recipient.signal, &1_u64.to_ne_bytes());
             }
@@ -128,6 +160,25 @@ mod tests {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
     use super::*;
+
+    #[test]
+    fn bulk_batches_wake_their_shard_at_the_end_of_a_pass_and_others_at_once() {
+        let mut mailboxes = Mailbox::connect_all(3).unwrap();
+        let sender = &mut mailboxes[0];
+        for (to, is_bulk) in [(1, true), (2, false)] {
+            sender.send(
+                to,
+                Mail::Message(Box::new(ShardMessage::Produces { messages: Vec::new(), is_bulk })),
+            );
+        }
+        sender.wake_recipients();
+        assert_eq!(sender.signals_sent, 1);
+
+        std::thread::sleep(BULK_DELAY_MAX);
+        sender.end_pass(true);
+        sender.wake_recipients();
+        assert_eq!(sender.signals_sent, 2);
+    }
 
     #[test]
     fn sleeping_shard_gets_all_messages_of_two_senders_in_order() {

@@ -12,6 +12,7 @@ use corelog_base::limits::SLOT_BYTES_MIN;
 use corelog_runtime::Buffer;
 
 use super::cache_growth::CacheGrowth;
+use super::core::Load;
 use super::heap;
 use super::spare_memory::{Offer, SpareMemory};
 
@@ -25,6 +26,7 @@ const FREED_BYTES_MAX: usize = 1 << 20;
 const EXCESS_BYTES_PER_PASS: usize = 8 << 20;
 /// A new block of at least this size is unlikely to fit into a hole in the heap, so it makes the process grow.
 const LARGE_BLOCK_BYTES: usize = 4 << 20;
+const MEDIUM_BLOCK_BYTES: [usize; 2] = [32 << 10, 64 << 10];
 
 /// The memory of a slot.
 enum Contents {
@@ -79,6 +81,8 @@ struct IdleBlocks {
     bytes: usize,
     /// See [`DmaMemory::set_budget`]. Without a budget, the pool never trims the heap.
     process_budget_bytes: Option<usize>,
+    /// See [`CacheGrowth::wants_medium_on_huge_pages`].
+    maps_medium: bool,
 }
 
 /// The idle blocks of one size, as a stack.
@@ -123,7 +127,8 @@ impl IdleBlocks {
             {
                 heap::trim_if_needed(budget_bytes);
             }
-            return Buffer::new(bytes);
+            let is_mapped = self.maps_medium && MEDIUM_BLOCK_BYTES.contains(&bytes);
+            return if is_mapped { Buffer::on_huge_pages(bytes) } else { Buffer::new(bytes) };
         };
         self.bytes -= block.len();
         block
@@ -194,8 +199,11 @@ impl DmaMemory {
     /// the pool trims the heap before it allocates a large block.
     pub fn set_budget(&mut self, shard_bytes: usize, caching_bytes_max: usize, shards: usize) {
         self.spare = SpareMemory::beside(shard_bytes);
+        if shards > 1 {
+            heap::keep_freed_pages();
+        }
         (self.caching_bytes_max, self.shards) = (caching_bytes_max, shards);
-        self.on_sample(Duration::ZERO);
+        self.on_sample(Duration::ZERO, Load::Quiet);
     }
 
     pub fn accept(&mut self, offer: Offer) {
@@ -203,11 +211,11 @@ impl DmaMemory {
     }
 
     /// Called ten times a second, with the time for which the shard was idle since the last call.
-    pub fn on_sample(&mut self, idle: Duration) {
+    pub fn on_sample(&mut self, idle: Duration, load: Load) {
         self.spare.on_sample();
         let room =
             (self.caching_bytes_max + self.spare.free_bytes()).saturating_sub(self.used_bytes());
-        self.growth.on_sample(room, idle);
+        self.growth.on_sample(room, idle, load);
 
         let process_bytes = self.spare.total_bytes_max().saturating_mul(self.shards);
         self.idle.process_budget_bytes = (process_bytes > 0).then_some(process_bytes);
@@ -386,9 +394,12 @@ impl Memory for DmaMemory {
         state.generation = state.generation.wrapping_add(1);
         let (contents, capacity) =
             (std::mem::replace(&mut state.contents, Contents::None), state.capacity);
-        if std::mem::take(&mut state.is_cached) {
+        if std::mem::take(&mut state.is_cached)
+            && let Contents::Block(block) = &contents
+        {
             self.spare.cached_bytes -= capacity;
-            self.growth.on_freed(capacity);
+            self.growth.on_freed(block);
+            self.idle.maps_medium = self.growth.wants_medium_on_huge_pages();
         }
         self.used_bytes -= capacity;
         self.idle.put(contents);
@@ -403,7 +414,8 @@ impl Memory for DmaMemory {
     fn mark_cached(&mut self, slot: Slot) {
         if !std::mem::replace(&mut self.state_mut(slot).is_cached, true) {
             self.spare.cached_bytes += self.capacity(slot);
-            self.growth.on_cached(self.capacity(slot));
+            self.growth.on_cached(self.slots[slot.index as usize].block(&mut self.idle));
+            self.idle.maps_medium = self.growth.wants_medium_on_huge_pages();
         }
     }
 
@@ -414,7 +426,7 @@ impl Memory for DmaMemory {
 
     #[inline]
     fn needs_cached_slots(&self) -> bool {
-        self.growth.must_pause(self.idle.bytes)
+        self.growth.must_pause()
     }
 }
 
@@ -469,10 +481,34 @@ mod tests {
     }
 
     #[test]
+    fn cache_of_medium_write_groups_outgrows_the_limit_of_the_heap() {
+        on_both_executors(async || {
+            let mut memory = DmaMemory::new();
+            memory.set_budget(1 << 30, 384 << 20, 1);
+            let mut cached_kib = 0;
+            while !memory.needs_cached_slots() {
+                let slot = memory.allocate(64 << 10);
+                memory.mark_cached(slot);
+                cached_kib += 64;
+            }
+
+            memory.on_sample(Duration::from_secs(600), Load::Quiet);
+            while huge_pages::prepared_bytes() < 16 << 20 {
+                sleep(Duration::from_millis(1)).await;
+            }
+            memory.on_sample(Duration::ZERO, Load::Quiet);
+            assert!(cached_kib > 96 << 10 && !memory.needs_cached_slots());
+        });
+    }
+
+    #[test]
     fn large_cache_reuses_its_slots_until_pages_are_prepared() {
         on_both_executors(async || {
             let mut memory = DmaMemory::new();
             memory.set_budget(1 << 30, 384 << 20, 1);
+            // Idle buffers of another size are of no use to the cache.
+            let other = memory.allocate(16 << 20);
+            memory.release(other);
             let mut cached_mib = 0;
             while !memory.needs_cached_slots() {
                 let slot = memory.allocate(1 << 20);
@@ -481,16 +517,17 @@ mod tests {
             }
             assert_eq!(cached_mib, 49);
 
-            memory.on_sample(Duration::from_secs(600));
-            while !huge_pages::has_prepared(40 << 20) {
+            memory.on_sample(Duration::from_secs(600), Load::Quiet);
+            while huge_pages::prepared_bytes() < 40 << 20 {
                 sleep(Duration::from_millis(1)).await;
             }
+            memory.on_sample(Duration::ZERO, Load::Quiet);
             assert!(!memory.needs_cached_slots());
 
             // Requests take the rest of the cache's part of the budget.
             let _held = [(); 21].map(|()| memory.allocate(16 << 20));
-            memory.on_sample(Duration::ZERO);
-            assert!(!huge_pages::has_prepared(8 << 20));
+            memory.on_sample(Duration::ZERO, Load::Quiet);
+            assert!(huge_pages::prepared_bytes() < 8 << 20);
         });
     }
 

@@ -5,8 +5,8 @@
 
 use corelog_tuning::Cgroup;
 
-/// The most by which one sample lowers the limit, as a fraction of the budget. The cached bytes beyond the limit count
-/// against the budget until they are evicted, and must not cause a request to be refused.
+/// Each sample lowers the limit by at most the budget divided by this. Cached bytes beyond the limit count against the
+/// budget until they are evicted, so a faster drop could make the shard refuse requests.
 const BUDGET_PARTS_PER_SAMPLE: usize = 32;
 
 /// What the host can spare for one shard.

@@ -17,14 +17,14 @@ use crate::executor::memory::DmaMemory;
 /// The most pieces sent in one system call. If so many do not fill a transfer, they are small, and copying them together
 /// is cheaper than letting the kernel visit each.
 const PIECES_PER_SEND: usize = 64;
-/// So many small pieces fit into the first level of the CPU's cache.
+/// Number of small pieces that are loaded together. They must fit into the CPU's L1 cache.
 const PIECES_PRELOADED: usize = 16;
 
 /// The most bytes that a connection receives or sends before yielding to other work. Copying this many bytes takes
 /// about 0.1 ms.
 pub const TRANSFER_BYTES_MAX: usize = 128 << 10;
-/// Replaces [`TRANSFER_BYTES_MAX`] while no quiet producer could be delayed, except for sends with TLS. It saves about a seventh of the
-/// CPU time of a large transfer.
+/// Replaces [`TRANSFER_BYTES_MAX`] while no quiet producer could be delayed, except for sends with TLS. It saves about
+/// a seventh of the CPU time of a large transfer.
 pub const BULK_TRANSFER_BYTES_MAX: usize = 512 << 10;
 
 /// The maximum number of connections that may be in a lingering close at once. These connections count toward no other

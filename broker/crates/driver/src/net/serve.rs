@@ -26,7 +26,7 @@ use super::connections::{
 use super::readiness;
 use super::tls::is_still_trusted;
 use crate::executor::clock;
-use crate::executor::core::{Core, Inner, Life};
+use crate::executor::core::{Core, Inner, Life, Load};
 
 /// Ticks between progress checks. Each check visits all of the shard's connections.
 const PROGRESS_CHECK_TICKS: u32 = 2;
@@ -162,7 +162,10 @@ impl Inner {
 
     /// The most bytes that a large transfer may move before it yields.
     fn transfer_bytes_max(&mut self) -> usize {
-        if self.is_only_bulk_expected() { BULK_TRANSFER_BYTES_MAX } else { TRANSFER_BYTES_MAX }
+        match self.load() {
+            Load::Quiet => TRANSFER_BYTES_MAX,
+            Load::OnlyBulk => BULK_TRANSFER_BYTES_MAX,
+        }
     }
 
     fn flush(&mut self, conn: Conn, bytes_max: usize) {

@@ -437,6 +437,9 @@ impl ShardState {
                 self.forwards.on_reply(cx, &mut self.connections, from, token, result);
                 self.merge_parts(cx);
             }
+            ShardMessage::Produces { messages, .. } => {
+                messages.into_iter().for_each(|message| self.on_shard_message(cx, from, message));
+            }
             ShardMessage::FinishFetch { token } => {
                 self.finish_fetch(cx, Caller::Shard { shard: from, token })
             }

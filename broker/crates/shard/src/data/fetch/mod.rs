@@ -658,7 +658,7 @@ impl FetchHandler<'_> {
         for found in job.found.iter().filter(|found| found.bytes > 0) {
             if let Some(local) = self.partitions.get_active(found.partition) {
                 local.count_served(u64::from(found.bytes));
-                self.lanes[local.lane()].count_served(u64::from(found.bytes));
+                self.lanes[local.lane()].count_served(cx.now.monotonic, u64::from(found.bytes));
             }
         }
         let payload = sparse::payload_of(cx.memory, job.pieces, job.bytes);

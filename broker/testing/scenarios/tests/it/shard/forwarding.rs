@@ -155,3 +155,17 @@ fn offsets_across_shards_are_returned_in_query_order() {
     let ends: Vec<u64> = reply.partitions.iter().map(|answer| answer.committed_end.0).collect();
     assert_eq!(ends, [6, 1, 4, 2, 5, 3]);
 }
+
+#[test]
+fn batches_of_one_read_reach_their_shard_in_one_step() {
+    let (mut world, clients, topic) = world();
+    let request =
+        |n| produce(topic.places[1].partition, Durability::QuorumDurable, n, &batch("x", 1));
+    let steps_before = world.counter(1, "steps");
+    world.send(clients[0], &(0..40).flat_map(request).collect::<Vec<_>>());
+
+    let offsets: Vec<_> =
+        world.take(clients[0]).iter().map(|frame| frame.ack().base_offset.0).collect();
+    assert_eq!(offsets, Vec::from_iter(0..40));
+    assert!(world.counter(1, "steps") - steps_before < 20);
+}

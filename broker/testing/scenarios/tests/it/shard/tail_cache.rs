@@ -4,10 +4,11 @@ use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
-    DeleteRecords, QueueConfigure, QueueFetch, QueueFetchReply, QueueSettings,
+    DeleteRecords, QueueConfigure, QueueFetch, QueueFetchReply, QueueSettings, TopicSettings,
 };
 
 use super::data::{fetch_of, records};
+use super::transactions::scene::Scene;
 use super::world::{Client, World, batch};
 
 const MIB: usize = 1 << 20;
@@ -168,7 +169,7 @@ fn leases_of_a_queue_do_not_stay_as_surplus() {
 }
 
 #[test]
-fn cache_keeps_what_fits_although_a_second_of_writes_would_not() {
+fn small_cache_keeps_the_latest_records_at_a_high_write_rate() {
     let mut broker = Broker::start(true);
     broker.write(0, 150, 15);
     assert!(broker.is_read_from_memory(0, 125));
@@ -180,4 +181,22 @@ fn consumer_that_is_minutes_behind_reads_from_a_large_budget() {
     broker.write(0, 440, 1);
     broker.world.pass(Nanos::from_secs(10 * 60));
     assert!(broker.is_read_from_memory(0, 0));
+}
+
+#[test]
+fn follower_without_consumers_borrows_no_memory() {
+    let mut scene = Scene::with(TopicSettings::unlimited(3), |config| {
+        config.frame_bytes_max = MIB;
+        (config.memory_bytes, config.lends_idle_memory) = (128 * MIB, true);
+    });
+    let (partition, bytes) = (scene.partitions[0], batch(&"z".repeat(250 << 10), 1));
+    for _ in 0..120 {
+        scene.produce_batch(partition, &bytes).unwrap();
+    }
+    scene.pass(Nanos::from_secs(2));
+
+    let leader = scene.leader(partition);
+    let mut used_mib = |broker| scene.cluster.world(broker).nodes[0].memory.used_bytes() / MIB;
+    assert!(used_mib(leader) >= 30);
+    assert!(used_mib((leader + 1) % 3) < 15);
 }
