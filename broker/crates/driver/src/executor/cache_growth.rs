@@ -1,4 +1,4 @@
-//! Prepares pages for a growing tail cache, in the time that the shard leaves idle.
+//! Prepares pages for a growing tail cache, in the time that the shard can spare.
 //!
 //! Touching a new page can cost more than receiving and writing its records. A large cache therefore grows only into
 //! pages that the thread pool has touched, and otherwise reuses its oldest buffers.
@@ -11,8 +11,6 @@ use std::time::{Duration, Instant};
 
 use corelog_runtime::{Buffer, huge_pages, spawn};
 
-use super::core::Load;
-
 /// Up to this size, the caches grow at once. Consumers at the end of the log then need no disk read, even on a shard that
 /// is never idle.
 const UNPREPARED_BYTES_MAX: usize = 48 << 20;
@@ -24,9 +22,6 @@ const SLACK_BYTES: usize = 8 << 20;
 const SAMPLES: usize = 256;
 /// A shard that is never idle may still spend this much time per sample on new pages, about 1 %.
 const TIME_MIN: Duration = Duration::from_millis(1);
-/// Replaces that while no producer waits for each small record. It prepares 1 GB/s, unless a hypervisor must provide the
-/// pages.
-const BULK_TIME_MIN: Duration = Duration::from_millis(12);
 
 #[derive(Debug, Default)]
 pub struct CacheGrowth {
@@ -81,8 +76,8 @@ impl CacheGrowth {
         }
     }
 
-    /// Adjusts the reserve. The caches may grow by `room_bytes`, and the shard was idle for `idle` since the last sample.
-    pub fn on_sample(&mut self, room_bytes: usize, idle: Duration, load: Load) {
+    /// Adjusts the reserve. The caches may grow by `room_bytes`, and new pages may take `spare_time`.
+    pub fn on_sample(&mut self, room_bytes: usize, spare_time: Duration) {
         self.recent_bytes -= self.recent_bytes.div_ceil(SAMPLES);
         let is_growing = self.mapped_bytes > UNPREPARED_BYTES_MAX / 2 && self.recent_bytes > 0;
         let wanted_bytes = match is_growing {
@@ -98,11 +93,7 @@ impl CacheGrowth {
         let regrown_bytes = self.mapped_bytes_max.min(self.mapped_bytes + SLACK_BYTES);
         self.mapped_bytes_max = regrown_bytes.max(self.mapped_bytes + huge_pages::prepared_bytes());
 
-        let time_min = match load {
-            Load::Quiet => TIME_MIN,
-            Load::OnlyBulk => BULK_TIME_MIN,
-        };
-        let (allotted, overdrawn) = (time_min.max(idle / 2), self.overdrawn.get());
+        let (allotted, overdrawn) = (TIME_MIN.max(spare_time), self.overdrawn.get());
         self.overdrawn.set(overdrawn.saturating_sub(allotted));
         if allotted > overdrawn && huge_pages::prepared_bytes() < wanted_bytes {
             let deadline = Instant::now() + allotted.saturating_sub(overdrawn);

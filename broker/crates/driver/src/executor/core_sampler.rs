@@ -11,7 +11,7 @@ use corelog_runtime::sleep;
 use corelog_shard::CoreSample;
 use corelog_shard::event::Event;
 
-use super::core::{Core, Life};
+use super::core::{Core, Life, Load};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -40,8 +40,12 @@ pub async fn sample_loop(core: Rc<Core>) {
         // A shard that had to wait for its core shares it with other threads, so its own idle time is not free.
         let idle = INTERVAL.saturating_sub(Duration::from_nanos(busy + 4 * waited));
         core.with(|inner| {
-            let load = inner.load();
-            inner.memory.on_sample(idle, load);
+            // An eighth of a core prepares 1 GB/s, unless a hypervisor must provide the pages.
+            let of_busy = match inner.load() {
+                Load::Quiet => Duration::ZERO,
+                Load::OnlyBulk => Duration::from_nanos(busy / 8),
+            };
+            inner.memory.on_sample(of_busy.max(idle / 2));
         });
         core.deliver(Event::CoreSampled(CoreSample {
             elapsed: Nanos(elapsed.as_nanos() as u64),

@@ -12,7 +12,6 @@ use corelog_base::limits::SLOT_BYTES_MIN;
 use corelog_runtime::Buffer;
 
 use super::cache_growth::CacheGrowth;
-use super::core::Load;
 use super::heap;
 use super::spare_memory::{Offer, SpareMemory};
 
@@ -203,19 +202,19 @@ impl DmaMemory {
             heap::keep_freed_pages();
         }
         (self.caching_bytes_max, self.shards) = (caching_bytes_max, shards);
-        self.on_sample(Duration::ZERO, Load::Quiet);
+        self.on_sample(Duration::ZERO);
     }
 
     pub fn accept(&mut self, offer: Offer) {
         self.spare.accept(offer);
     }
 
-    /// Called ten times a second, with the time for which the shard was idle since the last call.
-    pub fn on_sample(&mut self, idle: Duration, load: Load) {
+    /// Called ten times a second, with the time that may be spent on new pages until the next call.
+    pub fn on_sample(&mut self, spare_time: Duration) {
         self.spare.on_sample();
         let room =
             (self.caching_bytes_max + self.spare.free_bytes()).saturating_sub(self.used_bytes());
-        self.growth.on_sample(room, idle, load);
+        self.growth.on_sample(room, spare_time);
 
         let process_bytes = self.spare.total_bytes_max().saturating_mul(self.shards);
         self.idle.process_budget_bytes = (process_bytes > 0).then_some(process_bytes);
@@ -492,11 +491,11 @@ mod tests {
                 cached_kib += 64;
             }
 
-            memory.on_sample(Duration::from_secs(600), Load::Quiet);
+            memory.on_sample(Duration::from_secs(600));
             while huge_pages::prepared_bytes() < 16 << 20 {
                 sleep(Duration::from_millis(1)).await;
             }
-            memory.on_sample(Duration::ZERO, Load::Quiet);
+            memory.on_sample(Duration::ZERO);
             assert!(cached_kib > 96 << 10 && !memory.needs_cached_slots());
         });
     }
@@ -517,16 +516,16 @@ mod tests {
             }
             assert_eq!(cached_mib, 49);
 
-            memory.on_sample(Duration::from_secs(600), Load::Quiet);
+            memory.on_sample(Duration::from_secs(600));
             while huge_pages::prepared_bytes() < 40 << 20 {
                 sleep(Duration::from_millis(1)).await;
             }
-            memory.on_sample(Duration::ZERO, Load::Quiet);
+            memory.on_sample(Duration::ZERO);
             assert!(!memory.needs_cached_slots());
 
             // Requests take the rest of the cache's part of the budget.
             let _held = [(); 21].map(|()| memory.allocate(16 << 20));
-            memory.on_sample(Duration::ZERO, Load::Quiet);
+            memory.on_sample(Duration::ZERO);
             assert!(huge_pages::prepared_bytes() < 8 << 20);
         });
     }
