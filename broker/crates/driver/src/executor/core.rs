@@ -176,7 +176,7 @@ impl Core {
     pub fn with<R>(&self, act: impl FnOnce(&mut Inner) -> R) -> R {
         let mut inner = self.inner.borrow_mut();
         let result = act(&mut inner);
-        inner.mailbox.wake_recipients();
+        inner.counters.shard_wakeups += inner.mailbox.wake_recipients();
         result
     }
 
@@ -214,9 +214,7 @@ impl Inner {
     /// Calls `visit` with each counter of the shard and of the driver, in a fixed order.
     pub fn each_counter(&self, mut visit: impl FnMut(&'static str, u64)) {
         self.machine.each_counter(&mut visit);
-        self.counters.each(&mut visit);
-        visit("driver_shard_messages", self.mailbox.messages_sent);
-        visit("driver_shard_wakeups", self.mailbox.signals_sent);
+        self.counters.each(visit);
     }
 
     /// Returns what to report when the shard has finished its recovery.
@@ -326,6 +324,7 @@ impl Inner {
                 }
             }
             Effect::SendToShard { to, message } => {
+                self.counters.shard_messages += 1;
                 self.mailbox.send(usize::from(to.0), Mail::Message(message));
             }
             Effect::Turn => self.schedule.request_turn(),

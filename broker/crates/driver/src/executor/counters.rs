@@ -49,6 +49,9 @@ pub struct DriverCounters {
     pub loop_passes: u64,
     /// Passes after which the shard had nothing left to do.
     pub loop_waits: u64,
+    pub shard_messages: u64,
+    /// Signals that woke another shard.
+    pub shard_wakeups: u64,
     pub sockets_handed_over: u64,
     pub preambles_refused: u64,
     /// Connections with TLS, accepted or dialed.
@@ -83,6 +86,8 @@ impl DriverCounters {
         visit("driver_disk_others", self.disk_others);
         visit("driver_loop_passes", self.loop_passes);
         visit("driver_loop_waits", self.loop_waits);
+        visit("driver_shard_messages", self.shard_messages);
+        visit("driver_shard_wakeups", self.shard_wakeups);
         visit("driver_sockets_handed_over", self.sockets_handed_over);
         visit("driver_preambles_refused", self.preambles_refused);
         visit("driver_tls_connections", self.tls_connections);

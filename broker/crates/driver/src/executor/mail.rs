@@ -8,14 +8,14 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
 
 use corelog_protocol::ids::ShardId;
 use corelog_shard::message::ShardMessage;
 use rustix::event::{EventfdFlags, eventfd};
 
-/// How long a busy shard collects bulk batches for another shard before it wakes that shard.
-const BULK_DELAY_MAX: Duration = Duration::from_millis(2);
+/// A busy shard collects bulk batches for this many passes, or about 3 ms of its work, before it wakes their shards. Wall
+/// time would pass while it is preempted by those shards.
+const BULK_PASSES_MAX: u32 = 16;
 
 /// A message to another shard.
 #[derive(Debug)]
@@ -42,10 +42,8 @@ pub struct Mailbox {
     to_wake: Vec<usize>,
     /// Like `to_wake`, for the batches of bulk producers.
     to_wake_later: Vec<usize>,
-    /// When the oldest of those was sent.
-    delayed_since: Instant,
-    pub messages_sent: u64,
-    pub signals_sent: u64,
+    /// The passes that have ended since the oldest of those was sent.
+    delayed_passes: u32,
 }
 
 struct Recipient {
@@ -77,9 +75,7 @@ impl Mailbox {
             may_have_mail: false,
             to_wake: Vec::new(),
             to_wake_later: Vec::new(),
-            delayed_since: Instant::now(),
-            messages_sent: 0,
-            signals_sent: 0,
+            delayed_passes: 0,
         });
         Ok(mailboxes.collect())
     }
@@ -93,11 +89,6 @@ impl Mailbox {
     /// until [`Self::wake_recipients`], so that one wake-up serves all messages of a read.
     pub fn send(&mut self, to: usize, mail: Mail) {
         let is_bulk = matches!(&mail, Mail::Message(message) if matches!(**message, ShardMessage::Produces { is_bulk: true, .. }));
-        if is_bulk && self.to_wake_later.is_empty() {
-            self.delayed_since = Instant::now();
-        }
-
-        self.messages_sent += 1;
         let is_running = self.recipients[to].sender.send((self.shard, mail)).is_ok();
         let to_wake = if is_bulk { &mut self.to_wake_later } else { &mut self.to_wake };
         if is_running && !to_wake.contains(&to) {
@@ -106,25 +97,28 @@ impl Mailbox {
     }
 
     /// Called at the end of each pass. A shard that is woken for each read writes and fsyncs a few batches at a time,
-    /// so the recipients of bulk batches sleep while this shard `is_busy`, up to [`BULK_DELAY_MAX`].
+    /// so the recipients of bulk batches sleep while this shard `is_busy`, up to [`BULK_PASSES_MAX`].
     pub fn end_pass(&mut self, is_busy: bool) {
-        if !self.to_wake_later.is_empty()
-            && (!is_busy || self.delayed_since.elapsed() >= BULK_DELAY_MAX)
-        {
+        self.delayed_passes += u32::from(!self.to_wake_later.is_empty());
+        if !is_busy || self.delayed_passes >= BULK_PASSES_MAX {
+            self.delayed_passes = 0;
             self.to_wake.append(&mut self.to_wake_later);
         }
     }
 
+    /// Returns the number of signals that it has sent.
     #[inline]
-    pub fn wake_recipients(&mut self) {
+    pub fn wake_recipients(&mut self) -> u64 {
+        let mut count = 0;
         while let Some(to) = self.to_wake.pop() {
             let recipient = &self.recipients[to];
             if !recipient.is_signaled.swap(true, Ordering::SeqCst) {
-                self.signals_sent += 1;
+                count += 1;
                 // This fails only after 2^64 signals.
                 _ = rustix::io::write(&recipient.signal, &1_u64.to_ne_bytes());
             }
         }
+        count
     }
 
     pub fn on_signal(&mut self) {
@@ -162,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bulk_batches_wake_their_shard_at_the_end_of_a_pass_and_others_at_once() {
+    fn busy_shard_delays_only_the_wake_up_for_bulk_batches() {
         let mut mailboxes = Mailbox::connect_all(3).unwrap();
         let sender = &mut mailboxes[0];
         for (to, is_bulk) in [(1, true), (2, false)] {
@@ -171,13 +165,12 @@ mod tests {
                 Mail::Message(Box::new(ShardMessage::Produces { messages: Vec::new(), is_bulk })),
             );
         }
-        sender.wake_recipients();
-        assert_eq!(sender.signals_sent, 1);
+        assert_eq!(sender.wake_recipients(), 1);
 
-        std::thread::sleep(BULK_DELAY_MAX);
-        sender.end_pass(true);
-        sender.wake_recipients();
-        assert_eq!(sender.signals_sent, 2);
+        for pass in 1..=BULK_PASSES_MAX {
+            sender.end_pass(true);
+            assert_eq!(sender.wake_recipients(), u64::from(pass == BULK_PASSES_MAX));
+        }
     }
 
     #[test]
