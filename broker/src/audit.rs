@@ -2,18 +2,20 @@
 //!
 //! It writes to the topic as an ordinary producer, using the cluster key. It never waits for the topic, so the lines
 //! reach the broker's log even if there is no quorum or the disk is full. `corelog_driver::audit` collects the lines.
+//!
+//! An administrative change waits until the topic has the line of its request, but only while the topic responds.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use std::{io, thread};
 
 use corelog::{Client, Delivery, Error, ErrorCode, Record};
 use corelog_controller::topic::AUDIT_TOPIC;
 use corelog_driver::audit::{
-    AuditEvent, AuditLine, AuditLog, ChangeDescription, LineQueue, WINDOW,
+    AuditEvent, AuditLine, AuditLog, ChangeDescription, Flush, LineQueue, WINDOW,
 };
 use corelog_driver::keys::{KeyHolder, Keyring};
 use corelog_protocol::ids::BrokerId;
@@ -25,10 +27,10 @@ use crate::own_client;
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Backoff after a line could not be written to the topic.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// The first value is how long a broker waits for the topic at shutdown. The second is the polling interval during that
-/// wait.
-const STOP_TIME_MAX: Duration = Duration::from_secs(1);
-const STOP_INTERVAL: Duration = Duration::from_millis(2);
+/// How long a change or a shutdown waits for a reply from the topic.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// The polling interval during that wait.
+const WAIT_INTERVAL: Duration = Duration::from_micros(500);
 const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
 
 /// The audit log writer. Dropping it stops the thread, and writes the remaining lines only to the broker's log.
@@ -57,6 +59,9 @@ impl AuditWriter {
             log: Arc::clone(&log),
             waiting: LineQueue::default(),
             in_flight: Vec::new(),
+            sent_at: Instant::now(),
+            flushes_waiting: Vec::new(),
+            flushes_in_flight: Vec::new(),
             client: None,
             paused_until: Instant::now(),
         };
@@ -70,7 +75,8 @@ impl AuditWriter {
     pub fn finish(&self) {
         let (done, finished) = mpsc::channel();
         if self.finish.send(done).is_ok() {
-            _ = finished.recv_timeout(2 * STOP_TIME_MAX);
+            self.log.wake_writer();
+            _ = finished.recv_timeout(2 * WAIT_MAX);
         }
     }
 }
@@ -86,12 +92,15 @@ fn run(mut store: Store, finish_requests: &Receiver<Sender<()>>) {
     // the change.
     let mut audited_key_version = store.audit_key("load cluster key");
 
+    store.log.register_writer();
     let mut window_start = Instant::now();
     let _done = loop {
-        match finish_requests.recv_timeout(INTERVAL) {
+        let is_awaited = !store.flushes_waiting.is_empty() || !store.flushes_in_flight.is_empty();
+        thread::park_timeout(if is_awaited { WAIT_INTERVAL } else { INTERVAL });
+        match finish_requests.try_recv() {
             Ok(done) => break done,
-            Err(RecvTimeoutError::Disconnected) => return,
-            Err(RecvTimeoutError::Timeout) => {}
+            Err(TryRecvError::Disconnected) => return,
+            Err(TryRecvError::Empty) => {}
         }
         if store.keyring.key_version() != audited_key_version {
             audited_key_version = store.audit_key("rotate cluster key");
@@ -101,14 +110,21 @@ fn run(mut store: Store, finish_requests: &Receiver<Sender<()>>) {
         if ends_window {
             window_start = Instant::now();
         }
+        store.flushes_waiting.extend(store.log.take_flushes());
         store.add(write_to_log(store.broker, &store.log, ends_window));
         store.advance();
+
+        // If nothing is in flight, then either all lines are stored or the topic has just failed.
+        if store.in_flight.is_empty() || store.sent_at.elapsed() > WAIT_MAX {
+            store.flushes_in_flight.clear();
+            store.flushes_waiting.clear();
+        }
     };
     store.add(write_to_log(store.broker, &store.log, true));
-    let deadline = Instant::now() + STOP_TIME_MAX;
+    let deadline = Instant::now() + WAIT_MAX;
     store.advance();
     while !store.in_flight.is_empty() && Instant::now() < deadline {
-        thread::sleep(STOP_INTERVAL);
+        thread::sleep(WAIT_INTERVAL);
         store.advance();
     }
 }
@@ -133,6 +149,10 @@ struct Store {
     log: Arc<AuditLog>,
     waiting: LineQueue,
     in_flight: Vec<(AuditLine, Delivery)>,
+    sent_at: Instant,
+    /// The changes whose lines may still be in `waiting`, and those whose lines have all been sent.
+    flushes_waiting: Vec<Flush>,
+    flushes_in_flight: Vec<Flush>,
     /// The client that writes to the topic. `None` before the first line, and reset to `None` after a failure or a
     /// change of the cluster key.
     client: Option<Client>,
@@ -174,6 +194,8 @@ impl Store {
                 self.pause(&error);
             }
         }
+        self.flushes_in_flight.clear();
+
         // Replace the client whenever the key changes. After two rotation steps, the old client's certificate would no
         // longer be accepted.
         let key_version = self.keyring.key_version();
@@ -193,6 +215,10 @@ impl Store {
                     self.pause(&error);
                 }
             }
+        }
+        self.sent_at = Instant::now();
+        if self.waiting.is_empty() {
+            self.flushes_in_flight.append(&mut self.flushes_waiting);
         }
     }
 

@@ -16,8 +16,8 @@ use crate::output::Output;
 /// The audit log topic. The brokers write to its first partition.
 pub const AUDIT_TOPIC: &str = "__audit";
 
-const RESULTS: [&str; 8] =
-    ["allowed", "denied", "failed", "revoked", "done", "begun", "refused", "unknown"];
+const RESULTS: [&str; 9] =
+    ["allowed", "denied", "failed", "revoked", "requested", "done", "begun", "refused", "unknown"];
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -59,6 +59,8 @@ pub enum AuditResult {
     Failed,
     /// The broker closed a session because the session's credential, or one of its permissions, is no longer valid.
     Revoked,
+    /// A permitted change is about to be executed. Another event follows with its outcome.
+    Requested,
     /// A change was made.
     Done,
     /// A change is running in the background.
@@ -76,6 +78,7 @@ impl AuditResult {
             Self::Denied => "denied",
             Self::Failed => "failed",
             Self::Revoked => "revoked",
+            Self::Requested => "requested",
             Self::Done => "done",
             Self::Begun => "begun",
             Self::Refused => "refused",
@@ -139,13 +142,26 @@ impl AuditEvent {
             ChangeOutcome::Refused(reason) => (AuditResult::Refused, reason.as_str()),
             ChangeOutcome::Routine => return None,
         };
+        Some(Self::of_change(actor, change, result, reason))
+    }
 
-        // Drop large details from a rejected change, because a client can cause rejections at will.
+    /// The event that precedes an administrative change.
+    pub fn request(actor: Actor, change: ChangeDescription) -> Self {
+        Self::of_change(actor, change, AuditResult::Requested, "")
+    }
+
+    fn of_change(
+        actor: Actor,
+        change: ChangeDescription,
+        result: AuditResult,
+        reason: &str,
+    ) -> Self {
+        // Drop large details if nothing has changed, because a client can cause such events at will.
         let ChangeDescription { operation, resource, mut details } = change;
-        if result.is_rejection() && details_bytes(&details) > TEXT_BYTES_MAX {
+        if !result.is_change() && details_bytes(&details) > TEXT_BYTES_MAX {
             details.clear();
         }
-        Some(Self { resource, details, ..Self::new(actor, operation, result, reason) })
+        Self { resource, details, ..Self::new(actor, operation, result, reason) }
     }
 
     /// A change that the broker found in its files. Whoever owns those files holds the cluster key.

@@ -1,5 +1,5 @@
 //! Writes one log line for each administrative change: what was requested, by which client, and with what outcome. If
-//! the cluster has a key, the change also goes to the audit log.
+//! the cluster has a key, the change also goes to the audit log, once before it runs and once with its outcome.
 //!
 //! The shard that owns the client's connection writes the line when it sends the reply, so the origin is known no
 //! matter which shard or broker executed the change.
@@ -46,12 +46,14 @@ impl ChangeLog {
         self.open.range(Callers::OfConnection(conn).range()).next().is_some()
     }
 
+    /// `may_run` is false if the change is about to be refused.
     pub fn on_request(
         &mut self,
         cx: &mut Cx<'_>,
         caller: Caller,
         session: &Session,
         parts: Vec<ChangeDescription>,
+        may_run: bool,
     ) {
         cx.hold(held_bytes(&parts));
         let changes = self.open.entry(caller).or_default();
@@ -61,6 +63,11 @@ impl ChangeLog {
         }
         let is_ambiguous = !changes.is_empty();
         let actor = cx.config.security.is_some().then(|| session.actor());
+        if let Some(actor) = actor.as_ref().filter(|_| may_run) {
+            for part in &parts {
+                cx.effects.audit(AuditEvent::request(actor.clone(), part.clone()));
+            }
+        }
         changes.push_back(OpenChange { origin: session.peer, actor, parts, is_ambiguous });
     }
 

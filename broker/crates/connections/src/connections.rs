@@ -80,11 +80,17 @@ impl Connections {
 
     /// Records a client's administrative change, so that a log line is written when the reply is sent.
     #[inline(never)]
-    pub fn begin_change(&mut self, cx: &mut Cx<'_>, caller: Caller, parts: Vec<ChangeDescription>) {
+    pub fn begin_change(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        parts: Vec<ChangeDescription>,
+        may_run: bool,
+    ) {
         if let Caller::Client(client) = caller
             && let Some(session) = self.sessions.get(client.conn())
         {
-            self.changes.on_request(cx, caller, session, parts);
+            self.changes.on_request(cx, caller, session, parts, may_run);
         }
     }
 

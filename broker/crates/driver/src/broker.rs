@@ -47,6 +47,7 @@ use crate::net::kafka_ports::KafkaPorts;
 use crate::net::name_resolution::{self, BrokerAddresses};
 use crate::net::open_files::ConnectionLimits;
 use crate::net::port;
+use crate::process::audit::AuditHandle;
 use crate::process::housekeeping::{self, HousekeepingPin};
 use crate::process::monitor::Monitor;
 use crate::process::periodic_thread::PeriodicThread;
@@ -185,7 +186,10 @@ impl Driver {
                 accept_config: AcceptConfig::new(shard, shards, config, connection_limits),
                 listener_names: further.names(),
                 gate: broker.gate.as_ref().map(|gate| gate.handle(shard)),
-                audit: Arc::clone(monitor.audit()),
+                audit: AuditHandle {
+                    log: Arc::clone(monitor.audit()),
+                    shard: handles[shard].clone(),
+                },
                 log_files_max: connection_limits.log_files,
                 mailbox,
                 command_receiver,

@@ -9,7 +9,7 @@ use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::{LocalRetention, State, Topic, TopicSettings};
 use corelog_log::{Compaction, Log, Retention, Thinning, Tiering};
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{Epoch, Offset, PartitionId};
 use corelog_protocol::message::{Cleanup, CleanupPolicy, is_state_topic};
 use corelog_replica::Traffic;
 use corelog_step::LaneIndex;
@@ -50,16 +50,28 @@ pub struct Partition {
     compact_at: usize,
     /// True if the partition has watches and has not been listed as touched yet.
     is_watched: bool,
-    pub kafka_reads: ReadTimes,
+    pub kafka_reads: KafkaReads,
 }
 
-/// The timers with which `data/kafka_readers.rs` observes the Kafka fetches of a partition.
+/// What `data/kafka_readers.rs` keeps for each partition that Kafka clients fetch.
 #[derive(Debug, Default)]
-pub struct ReadTimes {
-    /// When a fetch next checks that the metadata lists the topic as being read. `None` before the first fetch.
-    pub check_at: Option<Monotonic>,
-    /// Until then, the fetches have only just begun on this shard.
-    pub arrivals_until: Monotonic,
+pub struct KafkaReads {
+    /// When a fetch next checks that the metadata lists the topic as being read.
+    pub check_at: Monotonic,
+    /// `None` before the first fetch.
+    pub observation: Option<Observation>,
+}
+
+/// A period in which this shard has seen every reset of a Kafka consumer's position in a partition.
+#[derive(Clone, Copy, Debug)]
+pub struct Observation {
+    /// The period ends when the lane's epoch changes, or when the shard's tables overflow once more.
+    pub epoch: Epoch,
+    pub overflows: u64,
+    /// The time of its first fetch, and the partition's bounds at that time.
+    pub since: Monotonic,
+    pub log_start: Offset,
+    pub high_watermark: Offset,
 }
 
 impl Partition {
@@ -208,7 +220,7 @@ impl Partitions {
             waiters: Vec::new(),
             compact_at: WAITERS_MIN,
             is_watched: false,
-            kafka_reads: ReadTimes::default(),
+            kafka_reads: KafkaReads::default(),
         };
         let slot = match self.free.pop() {
             Some(slot) => {

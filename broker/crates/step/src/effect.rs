@@ -1,7 +1,8 @@
 //! Effects: a shard's requests to its driver.
 //!
-//! The effects of one step are unordered, with one exception: a connection's `Send`s are sent in the order given, and
-//! `Close { after_sends: true }` follows them. An effect owns a reference to each memory slot that it names, and the
+//! The effects of one step are unordered, with two exceptions: `FlushAudit` follows the `Audit`s before it, and a
+//! connection's `Send`s are sent in the order given, before `Close { after_sends: true }`.
+//! An effect owns a reference to each memory slot that it names, and the
 //! driver releases that reference on completion. Only the target of `Receive` remains owned by the shard.
 
 use std::net::SocketAddr;
@@ -68,6 +69,9 @@ pub enum Effect {
     Offload(Task),
     /// Add the event to the audit log, or count it as dropped. Nothing is reported back.
     Audit(Box<AuditEvent>),
+    /// Report `AuditFlushed` once the audit events of this and earlier steps are stored, or cannot be stored within
+    /// about a second. The reports keep the order of the effects.
+    FlushAudit,
     Disk {
         op: OpId,
         request: DiskRequest,

@@ -45,6 +45,8 @@ pub enum Event {
     Verified { conn: Conn, verdict: Verdict },
     /// The task of an `Effect::Offload` has finished.
     Offloaded,
+    /// Result of the oldest open `Effect::FlushAudit`.
+    AuditFlushed,
     /// A disk operation is complete.
     Disk { op: OpId, done: DiskDone },
     /// Result of `Effect::Bucket`.

@@ -480,6 +480,22 @@ fn flood_of_denials_and_an_unwritable_topic_stop_no_producer_and_the_lines_add_u
     );
 }
 
+#[test]
+fn change_is_on_record_although_its_broker_is_killed_right_after_it() {
+    let Some(broker) = Secured::start("warn") else { return };
+    broker.stored_lines_until("create user");
+    broker.admin.admin().delete_topic("orders").unwrap();
+    drop((broker.process, broker.admin));
+
+    let process = Process::start(&broker.folder.path().join("corelogd.toml"), |command| command);
+    let profile = broker.profile.clone().addresses(vec![process.address.clone()]);
+    let admin = Client::builder().profile(&profile).connect().unwrap();
+    eventually(PATIENCE, || admin.admin().create_topic_if_missing("marker", 1));
+    let lines = Secured { process, admin, ..broker }.stored_lines_until("marker");
+    let deletion = lines.iter().find(|line| line["operation"] == "delete topic").unwrap();
+    assert_eq!([&deletion["principal"], &deletion["result"]], ["User:admin", "requested"]);
+}
+
 /// Every write to `/dev/full` fails with `ENOSPC`.
 #[test]
 fn denials_stop_no_producer_and_reach_the_topic_while_the_log_cannot_be_written() {

@@ -82,6 +82,8 @@ pub enum Command {
     Offloaded {
         has_panicked: bool,
     },
+    /// The result of `Effect::FlushAudit`, sent by the audit log writer.
+    AuditFlushed,
     /// The result of `Effect::Bucket`, sent by the bucket thread.
     BucketDone(OpId, Box<BucketResult>),
     /// The handshake thread has rejected this many more connections.

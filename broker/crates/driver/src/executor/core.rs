@@ -10,7 +10,6 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::net::Shutdown;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::mpsc::{Sender, SyncSender};
 use std::task::{Context, Poll};
 
@@ -45,7 +44,7 @@ use crate::net::further_ports::ListenerNames;
 use crate::net::gate::GateHandle;
 use crate::net::preambles::PendingPreambles;
 use crate::net::tls::CIPHERTEXT_BYTES;
-use crate::process::audit::AuditLog;
+use crate::process::audit::AuditHandle;
 
 /// A shard's lifecycle state, as the driver sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,7 +86,7 @@ pub struct Inner {
     helper: Option<Sender<Task>>,
     /// The handle to the bucket thread, until the shard exits.
     pub bucket: Option<BucketHandle>,
-    audit: Arc<AuditLog>,
+    audit: AuditHandle,
     pub connections: Connections,
     pub disks: Disks,
     pub mailbox: Mailbox,
@@ -128,7 +127,7 @@ impl Core {
         mailbox: Mailbox,
         gate: Option<GateHandle>,
         helper: Sender<Task>,
-        audit: Arc<AuditLog>,
+        audit: AuditHandle,
     ) -> Rc<Self> {
         let mut memory = DmaMemory::new();
         if let Some(config) = machine.as_shard().map(|shard| shard.config()) {
@@ -311,7 +310,8 @@ impl Inner {
                     self.pending.push_back(Event::Verified { conn, verdict });
                 }
             },
-            Effect::Audit(event) => self.audit.record(*event),
+            Effect::Audit(event) => self.audit.log.record(*event),
+            Effect::FlushAudit => self.audit.flush(),
             Effect::Disk { op, request } => self.disks.push(now.monotonic, op, request),
             Effect::Bucket(pending) => {
                 if let Some(bucket) = &self.bucket {

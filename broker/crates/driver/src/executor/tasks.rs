@@ -30,7 +30,7 @@ use crate::net::further_ports::ListenerNames;
 use crate::net::gate::GateHandle;
 use crate::net::readiness;
 use crate::net::serve::{check_progress_loop, close_distrusted};
-use crate::process::audit::AuditLog;
+use crate::process::audit::AuditHandle;
 
 /// The interval between a shard's heartbeats to the watchdog.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
@@ -52,7 +52,7 @@ pub struct Setup {
     pub accept_config: AcceptConfig,
     pub listener_names: ListenerNames,
     pub gate: Option<GateHandle>,
-    pub audit: Arc<AuditLog>,
+    pub audit: AuditHandle,
     /// The number of descriptors above which the shard closes those of idle files.
     pub log_files_max: usize,
     pub mailbox: Mailbox,
@@ -184,6 +184,7 @@ fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
             assert!(!has_panicked, "a task of the helper thread has panicked");
             core.deliver(Event::Offloaded);
         }
+        Command::AuditFlushed => core.deliver(Event::AuditFlushed),
         Command::BucketDone(op, result) => core.deliver(Event::Bucket { op, result }),
         Command::Rejected(count) => core.with(|inner| inner.counters.preambles_refused += count),
         Command::TrustChanged(keyring) => {

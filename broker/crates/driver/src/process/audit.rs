@@ -8,11 +8,14 @@
 //! collections.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, Thread};
 use std::time::{Duration, Instant, SystemTime};
 
 use corelog_health::report::Fault;
 pub use corelog_shard::audit::{Actor, AuditEvent, AuditResult, ChangeDescription};
+
+use crate::executor::command::{Command, ShardHandle};
 
 /// The time within which repeats are merged.
 pub const WINDOW: Duration = Duration::from_secs(10);
@@ -58,6 +61,32 @@ struct Pending {
     lines: LineQueue,
     counts: AuditCounts,
     last_loss: Option<Instant>,
+    flushes: Vec<Flush>,
+    writer: Option<Thread>,
+}
+
+/// A shard's access to the audit log.
+pub(crate) struct AuditHandle {
+    pub log: Arc<AuditLog>,
+    pub shard: ShardHandle,
+}
+
+impl AuditHandle {
+    /// Carries out `Effect::FlushAudit`.
+    pub fn flush(&self) {
+        self.log.lock().flushes.push(Flush(self.shard.clone()));
+        self.log.wake_writer();
+    }
+}
+
+/// A change that waits for the lines that were recorded before it. Dropping this lets the change run.
+#[derive(Debug)]
+pub struct Flush(ShardHandle);
+
+impl Drop for Flush {
+    fn drop(&mut self) {
+        self.0.send(Command::AuditFlushed);
+    }
 }
 
 /// The events of the current window, each with its repeats.
@@ -88,6 +117,21 @@ impl AuditLog {
             pending.counts.dropped += dropped;
             pending.last_loss = Some(Instant::now());
         }
+    }
+
+    /// Makes the current thread the one that [`Self::wake_writer`] unparks.
+    pub fn register_writer(&self) {
+        self.lock().writer = Some(thread::current());
+    }
+
+    pub fn wake_writer(&self) {
+        let writer = self.lock().writer.clone();
+        writer.iter().for_each(Thread::unpark);
+    }
+
+    /// Takes the waiting changes. Call this before [`Self::take_lines`], which then returns all that they wait for.
+    pub fn take_flushes(&self) -> Vec<Flush> {
+        std::mem::take(&mut self.lock().flushes)
     }
 
     /// Takes the pending lines, oldest first.
@@ -198,6 +242,10 @@ impl LineQueue {
             dropped += line.count;
         }
         dropped
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.bytes == 0
     }
 
     /// Takes the oldest line.

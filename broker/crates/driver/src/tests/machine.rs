@@ -342,6 +342,7 @@ impl Machine for TestMachine {
             | Event::HealthReported { .. }
             | Event::HealthEvaluated { .. }
             | Event::Offloaded
+            | Event::AuditFlushed
             | Event::Bucket { .. }
             | Event::Verified { .. }
             | Event::CoreSampled(_)

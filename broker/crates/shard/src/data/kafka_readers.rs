@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corelog_base::account::Account;
-use corelog_base::io::time::Nanos;
+use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::{Change, Topic};
-use corelog_lanes::partitions::ReadTimes;
+use corelog_lanes::partitions::{KafkaReads, Observation};
 use corelog_log::PartitionBounds;
-use corelog_protocol::ids::{Offset, PartitionId, TopicId};
+use corelog_protocol::ids::{Epoch, Offset, PartitionId, TopicId};
 use corelog_protocol::message::FetchPartition;
 use corelog_step::Cx;
 
@@ -36,6 +36,8 @@ pub(crate) struct KafkaReaders {
     awaiting_fetch: BTreeMap<(PartitionId, u32), Offset>,
     /// The newest start comes first. An unused slot is 0, from which a consumer has missed nothing.
     starts: BTreeMap<(PartitionId, u32), [Offset; STARTS_MAX]>,
+    /// How often one of the two tables has dropped entries.
+    overflows: u64,
     /// The topics to report at the end of the step, each with the highest end of its partitions.
     unreported: BTreeMap<TopicId, Offset>,
 }
@@ -46,6 +48,7 @@ impl KafkaReaders {
         // Monitoring tools ask without ever fetching. A consumer's entry is needed for only a round trip.
         if self.awaiting_fetch.len() >= READERS_MAX {
             self.awaiting_fetch.clear();
+            self.overflows += 1;
         }
         self.awaiting_fetch.insert((partition, account.checksum()), end);
     }
@@ -57,25 +60,26 @@ impl KafkaReaders {
         cx: &Cx<'_>,
         account: &Account,
         wanted: &FetchPartition,
-        times: &mut ReadTimes,
-        bounds: PartitionBounds,
+        reads: &mut KafkaReads,
+        (epoch, bounds): (Epoch, PartitionBounds),
     ) {
         let (now, id) = (cx.now.monotonic, wanted.partition);
-        if times.check_at.is_none_or(|at| at + CHECK_EVERY <= now) {
-            times.arrivals_until = now + ARRIVAL_TIME;
-        }
-        if times.check_at.is_none_or(|at| at <= now) {
+        if reads.check_at <= now {
             let is_due = self.note_topic(cx, id, bounds.high_watermark);
-            times.check_at = Some(now + if is_due { REPORT_AGAIN_AFTER } else { CHECK_EVERY });
+            reads.check_at = now + if is_due { REPORT_AGAIN_AFTER } else { CHECK_EVERY };
         }
 
         // After a leader change, a consumer may arrive with a position that it has reset at the previous leader.
-        let may_have_reset = now < times.arrivals_until && bounds.log_start > Offset(0);
+        let observation = self.observation(now, reads, (epoch, bounds));
+        reads.observation = Some(observation);
+        let may_have_reset =
+            now < observation.since + ARRIVAL_TIME && observation.log_start > Offset(0);
         if !may_have_reset && self.awaiting_fetch.range((id, 0)..=(id, u32::MAX)).next().is_none() {
             return;
         }
         let reader = (id, account.checksum());
-        if may_have_reset && self.start_of(reader, Offset(u64::MAX)) < Some(bounds.log_start) {
+        if may_have_reset && self.seen_start(reader, Offset(u64::MAX)) < Some(observation.log_start)
+        {
             self.add_start(reader, wanted.offset);
         }
 
@@ -89,10 +93,25 @@ impl KafkaReaders {
         }
     }
 
+    /// The partition's current observation, or one that begins now.
+    #[inline]
+    pub fn observation(
+        &self,
+        now: Monotonic,
+        reads: &KafkaReads,
+        (epoch, bounds): (Epoch, PartitionBounds),
+    ) -> Observation {
+        let (overflows, PartitionBounds { log_start, high_watermark, .. }) =
+            (self.overflows, bounds);
+        let current = reads.observation.filter(|it| (it.epoch, it.overflows) == (epoch, overflows));
+        current.unwrap_or(Observation { epoch, overflows, since: now, log_start, high_watermark })
+    }
+
     fn add_start(&mut self, reader: (PartitionId, u32), start: Offset) {
         // The lowest partition ids are the most likely to belong to purged topics.
         if self.starts.len() >= READERS_MAX && !self.starts.contains_key(&reader) {
             self.starts.pop_first();
+            self.overflows += 1;
         }
         let starts = self.starts.entry(reader).or_default();
         if !starts.contains(&start) {
@@ -117,9 +136,26 @@ impl KafkaReaders {
         (!ends.is_empty()).then_some(Change::TopicsRead { ends, now: cx.now.wall })
     }
 
-    /// The highest start of the account from which a client can have reached `position`. If that is another client's
-    /// start, too many records count as missed, which is safer than too few.
-    pub fn start_of(&self, reader: (PartitionId, u32), position: Offset) -> Option<Offset> {
+    /// The highest start from which a client of the account can have reached `position`. If the client began lower, too
+    /// many records count as missed, which is safer than too few.
+    pub fn start_of(
+        &self,
+        reader: (PartitionId, u32),
+        position: Offset,
+        observation: Observation,
+    ) -> Option<Offset> {
+        // A commit can overtake the first fetch after a reset.
+        if self.awaiting_fetch.get(&reader) == Some(&position) {
+            return Some(position);
+        }
+
+        // A client that has not been seen may have reset its position before the observation began.
+        let seen = self.seen_start(reader, position);
+        let may_have_reset = observation.log_start > seen.unwrap_or_default();
+        if may_have_reset { Some(position.min(observation.high_watermark)) } else { seen }
+    }
+
+    fn seen_start(&self, reader: (PartitionId, u32), position: Offset) -> Option<Offset> {
         self.starts.get(&reader)?.iter().copied().filter(|start| *start <= position).max()
     }
 }

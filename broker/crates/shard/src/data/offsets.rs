@@ -268,7 +268,10 @@ impl OffsetsHandler<'_> {
             let found = lane.and_then(|lane| match begun {
                 Some(_) if has_moved => Err(ErrorCode::NotLeader),
                 Some(searching) => Ok((searching, lane)),
-                None => Ok((Searching::new(lane, query, self.kafka_readers)?, lane)),
+                None => Ok((
+                    Searching::new(cx, lane, query, self.partitions, self.kafka_readers)?,
+                    lane,
+                )),
             });
             let (searching, lane) = match found {
                 Ok(found) => found,
@@ -366,8 +369,10 @@ fn readable_lane<'a>(
 
 impl Searching {
     fn new(
+        cx: &Cx<'_>,
         lane: &Lane,
         query: OffsetsQuery,
+        partitions: &Partitions,
         kafka_readers: &KafkaReaders,
     ) -> Result<Self, ErrorCode> {
         let OffsetsQuery { partition, search, search_start: start } = query;
@@ -376,7 +381,11 @@ impl Searching {
             Some(OffsetSearch::LogEnd) => Some(bounds.next_offset),
             Some(OffsetSearch::LocalStart) => lane.log().disk_start(partition),
             Some(OffsetSearch::ReaderStart(reader)) => {
-                kafka_readers.start_of((partition, reader), start)
+                let local = partitions.get(partition).ok_or(ErrorCode::UnknownPartition)?;
+                let state = (lane.log().epoch(), bounds);
+                let observation =
+                    kafka_readers.observation(cx.now.monotonic, &local.kafka_reads, state);
+                kafka_readers.start_of((partition, reader), start, observation)
             }
             _ => None,
         };

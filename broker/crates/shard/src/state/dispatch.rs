@@ -7,7 +7,8 @@
 //!                      limits, state   └─▶ fan out to several shards, and check each part
 //! ```
 //! Permissions are checked first, so that the reply to a forbidden request depends on nothing else (I20). A forwarded
-//! request enters at `admit`, because the client's shard has already checked it.
+//! request enters at `admit`, because the client's shard has already checked it. An audited change waits after `route`
+//! for its line (`audit`).
 //!
 //! `route` does not check that this shard *leads* a partition: the handler does. `broker/docs/contributing.md` lists
 //! the steps for a new kind of request.
@@ -37,7 +38,7 @@ use crate::moves::lane_of;
 const REDIRECT_TIME: Nanos = Nanos::from_secs(2);
 
 /// Where a client's request runs.
-enum Route {
+pub(super) enum Route {
     Here,
     Shard(ShardId),
     /// The request's partitions belong to several shards, or the request involves every shard.
@@ -96,8 +97,24 @@ impl ShardState {
         };
         let changes = request.describe_change(cx.view);
         if !changes.is_empty() {
-            self.connections.begin_change(cx, caller, changes);
+            self.connections.begin_change(cx, caller, changes, route.is_ok());
+            if route.is_ok() && caller.is_client() && cx.config.security.is_some() {
+                self.await_audit(cx, caller, request);
+                cx.set_payer(None);
+                return Flow::Done;
+            }
         }
+        self.follow_route(cx, caller, request, route)
+    }
+
+    #[inline(always)]
+    pub(super) fn follow_route(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        request: Allowed,
+        route: Result<Route, Refusal>,
+    ) -> Flow {
         match route {
             Ok(Route::Here) if matches!(*request, Request::Produce(_)) => {
                 return self.execute_produce(cx, caller, request);
@@ -189,7 +206,12 @@ impl ShardState {
 
     /// Finds the shards that own the subject of a request. A request is forwarded only once.
     #[inline(always)]
-    fn route(&self, cx: &Cx<'_>, caller: Caller, request: &Request) -> Result<Route, Refusal> {
+    pub(super) fn route(
+        &self,
+        cx: &Cx<'_>,
+        caller: Caller,
+        request: &Request,
+    ) -> Result<Route, Refusal> {
         if !caller.is_client() {
             return Ok(Route::Here);
         }
@@ -457,7 +479,7 @@ impl ShardState {
 
     /// Sets the account that is charged for this request's memory and work.
     #[inline]
-    fn name_payer(&mut self, cx: &mut Cx<'_>, caller: Caller, request: &Allowed) {
+    pub(super) fn name_payer(&mut self, cx: &mut Cx<'_>, caller: Caller, request: &Allowed) {
         loans::name_payer(cx, self.connections.sessions_mut(), caller, request, request.subject());
     }
 }

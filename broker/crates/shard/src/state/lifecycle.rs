@@ -192,6 +192,7 @@ impl ShardState {
         }
         self.fetches.force_complete_all();
         self.watches().answer_all(cx);
+        self.refuse_unaudited(cx);
         self.unconfirmed.wake();
         for lane in self.lanes.iter_mut() {
             // Producers that wait for space are refused now.

@@ -9,6 +9,7 @@
 //! | `kafka` | the same for Kafka clients, and the scheduling of their exchanges |
 //! | `dispatch` | the single entry point for requests |
 //! | `admin` | the handler for each admin request |
+//! | `audit` | changes that wait for their line in the audit log |
 //! | `denial` | requests that the ACL rules do not allow |
 //! | `confirm` | requests that wait until this broker knows that it is up to date |
 //! | `finish_step` | the end of each step: log events, prompt work, sends |
@@ -22,6 +23,7 @@
 //! | `observe`, `inventory`, `test_access` | what health checks and tests see of a shard |
 
 mod admin;
+mod audit;
 mod bucket;
 mod confirm;
 mod controller;
@@ -42,6 +44,8 @@ pub mod test_access;
 mod transactions;
 mod turn;
 mod waiters;
+
+use std::collections::VecDeque;
 
 use corelog_api::transaction::CommitMessage;
 use corelog_api::{Caller, Callers, Request};
@@ -105,6 +109,8 @@ pub(crate) struct ShardState {
     deletion_permits: DeletionPermits,
     moves: crate::moves::MoveRequests,
     unconfirmed: Unconfirmed,
+    /// Oldest first.
+    unaudited: VecDeque<audit::UnauditedChange>,
     space: DiskSpace,
     health: HealthExchange,
     /// Finds slow and flapping brokers. Used only on shard 0.
@@ -308,6 +314,7 @@ impl ShardState {
             Event::Verified { conn, verdict } => {
                 self.intake.login(&mut self.connections).on_verified(cx, conn, verdict)
             }
+            Event::AuditFlushed => self.on_audit_flushed(cx),
             Event::Offloaded => self.on_offloaded(cx),
             Event::Disk { op, done } => match directory_of_journal(OpIds::owner(op)) {
                 Some(directory) => return self.on_journal_disk(cx, directory, done),

@@ -354,6 +354,7 @@ impl World {
                 None => self.complete_bucket_request(shard, &pending),
             },
             Effect::Audit(event) => self.audit.push(*event),
+            Effect::FlushAudit => self.events.push_back((shard, Event::AuditFlushed)),
             Effect::Turn => node.turn = true,
             Effect::Wake { at } => node.wake = Some(at),
             Effect::Ready => node.is_ready = true,

@@ -168,6 +168,7 @@ enum BrokerAction {
     ShardMessage { from: ShardId, message: Box<ShardMessage> },
     Closed { conn: Conn },
     Verified { conn: Conn, verdict: Verdict },
+    AuditFlushed,
     RunTask(Task),
 }
 

@@ -24,6 +24,7 @@ impl World {
     pub(super) fn broker_action(&mut self, broker: usize, shard: usize, what: BrokerAction) {
         match what {
             BrokerAction::DiskDone { op, fault } => self.disk_done(broker, shard, op, fault),
+            BrokerAction::AuditFlushed => self.step(broker, shard, Event::AuditFlushed),
             BrokerAction::Turn => self.step(broker, shard, Event::Turn),
             BrokerAction::RunTask(task) => {
                 task.run();
@@ -162,6 +163,10 @@ impl World {
             }
             Effect::Bucket(pending) => self.bucket_request(broker, shard, *pending),
             Effect::Audit(_) => {}
+            Effect::FlushAudit => {
+                let at = self.now + self.draw_delay(5_000_000);
+                self.for_broker(at, broker, shard, BrokerAction::AuditFlushed);
+            }
             Effect::Disk { op, request } => self.disk_request(broker, shard, op, request),
             Effect::SendToShard { to, message } => {
                 let delay = self.draw_delay(50_000);

@@ -290,8 +290,8 @@ impl FetchHandler<'_> {
 
         let is_in_range = (bounds.log_start..=bounds.high_watermark).contains(&wanted.offset);
         if is_in_range && job.dialect != FetchDialect::Native {
-            let times = &mut local.kafka_reads;
-            self.fetches.kafka_readers.on_fetch(cx, job.loan.account(), wanted, times, bounds);
+            let (reads, state) = (&mut local.kafka_reads, (self.lanes[lane].log().epoch(), bounds));
+            self.fetches.kafka_readers.on_fetch(cx, job.loan.account(), wanted, reads, state);
         }
         if is_in_range && job.has_closer_follower(cx, &self.lanes[lane], wanted.partition) {
             return Some(ReadPlan::Redirect(bounds));

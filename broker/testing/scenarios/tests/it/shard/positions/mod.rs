@@ -309,10 +309,22 @@ fn jump_to_the_end_after_a_trim_is_reported_until_the_group_goes_back() {
 
 #[test]
 fn jump_is_counted_even_if_the_leader_changes_before_the_next_commit() {
+    for fetches_first in [true, false] {
+        let (mut scene, index) = Scene::overtaken();
+        assert_eq!(scene.reset(index, LATEST), 1_000);
+        scene.restart_after(0);
+        if fetches_first {
+            scene.fetch(index, 1_000).unwrap();
+        }
+        assert_eq!(scene.commit(index, 1_000), NONE);
+        assert_eq!(scene.misses(index), (5, 10, 1_000));
+    }
+}
+
+#[test]
+fn jump_is_counted_if_its_commit_overtakes_the_next_fetch() {
     let (mut scene, index) = Scene::overtaken();
-    assert_eq!(scene.reset(index, LATEST), 1_000);
-    scene.restart_after(0);
-    scene.fetch(index, 1_000).unwrap();
+    assert_eq!(scene.ask_bound(index, LATEST), 1_000);
     assert_eq!(scene.commit(index, 1_000), NONE);
     assert_eq!(scene.misses(index), (5, 10, 1_000));
 }

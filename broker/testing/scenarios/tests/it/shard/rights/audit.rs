@@ -60,6 +60,7 @@ fn logins_and_revocations_are_audited_and_an_unknown_name_is_left_out() {
             "native | - | SCRAM-SHA-512 | login | - | failed | -",
             "native | User:shop | SCRAM-SHA-512 | login | - | failed | -",
             "native | superuser | certificate | delete user | User:shop | done | -",
+            "native | superuser | certificate | delete user | User:shop | requested | -",
             "native | superuser | certificate | login | - | allowed | -",
         ]
     );
@@ -241,6 +242,7 @@ fn reads_writes_and_changes_with_the_cluster_key_name_their_resource() {
         [
             "native | superuser | certificate | Read | Topic:secret | allowed | -",
             "native | superuser | certificate | Write | Topic:secret | allowed | -",
+            "native | superuser | certificate | alter topic | Topic:secret | requested | -",
             "native | superuser | certificate | alter topic | Topic:secret | done | -",
         ]
     );
