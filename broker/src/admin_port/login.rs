@@ -14,12 +14,12 @@ use corelog_admin::place::wall_ms;
 use corelog_api::Subject;
 use corelog_api::address::{FailedLogins, Slowdown};
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
-use corelog_controller::access::{false_verifier, plain_mechanism};
+use corelog_base::io::verify::Verdict;
+use corelog_controller::access::password_check;
 use corelog_controller::{CredentialId, View};
 use corelog_driver::Pace;
 use corelog_driver::audit::{Actor, AuditEvent, AuditLog, AuditResult};
 use corelog_driver::keys::{Keyring, random_bytes};
-use corelog_protocol::scram::Verifier;
 use corelog_protocol::secret::Secret;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
@@ -272,18 +272,10 @@ fn matching_credential(
     user: &str,
     password: &str,
 ) -> Option<CredentialId> {
-    let (access, now) = (view.access(), wall_now());
-    let mechanism = plain_mechanism(secret, access, now, user);
-    let decoy = false_verifier(secret, access, now, mechanism, user);
-    let matches = |verifier: &Verifier| verifier.matches_password(mechanism, password.as_bytes());
-
-    let credentials = access.credentials(user).into_iter();
-    let mut accepted = credentials.flat_map(|it| it.accepted(mechanism, now)).peekable();
-    if accepted.peek().is_none() {
-        // Spend as much time on rejecting an unknown user as on rejecting a wrong password.
-        std::hint::black_box(matches(&decoy));
-    }
-    accepted.find(|it| matches(&it.verifier)).map(|credential| credential.id)
+    let (check, credentials) =
+        password_check(secret, view.access(), wall_now(), user, password.as_bytes());
+    let Verdict::Password { verifier } = check.run() else { return None };
+    credentials.get(verifier).copied()
 }
 
 /// Refuses a POST that may be a cross-site request. Returns whether the browser connected over HTTPS, either directly

@@ -104,7 +104,7 @@ impl CacheLoan {
     }
 }
 
-/// Consumers read from the leader unless they name a rack, so most followers would fill their caches for nobody.
+/// Consumers read from the leader unless they name a rack, so a follower's cache is usually never read.
 fn may_have_readers(lane: &Lane, now: Monotonic) -> bool {
     !lane.is_led_elsewhere() || lane.served_at().is_some_and(|at| now < at + SURPLUS_AGE_MAX)
 }

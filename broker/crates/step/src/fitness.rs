@@ -28,7 +28,7 @@ pub enum ClockBound {
     #[default]
     Unknown,
     Ahead,
-    /// It was not. A [`Now::wall_offset_ms`] above this value means that it has jumped forward since.
+    /// The clock was not ahead. A [`Now::wall_offset_ms`] above this value means that it has jumped forward since.
     OffsetMsMax(i64),
 }
 

@@ -124,7 +124,7 @@ impl KafkaReader<'_> {
                     {
                         self.sessions.close(cx, conn, true);
                     }
-                    // Its batches may all have their results by now.
+                    // All of the request's batches may already have their results.
                     if has_request_ended {
                         self.responder().send_finished_produces(cx, conn);
                     }

@@ -7,14 +7,14 @@
 use corelog_api::Refusal;
 use corelog_base::io::connection::{KeyHolder, Transport};
 use corelog_base::io::time::Wall;
-use corelog_base::io::verify::{Credential, PasswordCheck, Verdict};
+use corelog_base::io::verify::{Credential, Verdict};
 use corelog_controller::access::{
-    AccessTable, CertificateNaming, CredentialId, false_verifier, plain_mechanism,
+    AccessTable, Candidate, CertificateNaming, CredentialId, candidates, password_check,
 };
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{NameError, Principal};
 use corelog_protocol::sasl::{Bearer, Mechanism, Plain};
-use corelog_protocol::scram::{self, ClientFirst, ScramError, ServerExchange, Verifier};
+use corelog_protocol::scram::{self, ClientFirst, ScramError, ServerExchange};
 use corelog_step::Cx;
 use corelog_step::config::{SecurityConfig, ShardConfig};
 
@@ -269,13 +269,6 @@ pub(super) struct Authenticator<'a> {
     now: Wall,
 }
 
-/// A verifier that a login is checked against.
-struct Candidate {
-    /// The id of the verifier's credential. `None` for a decoy verifier.
-    id: Option<CredentialId>,
-    verifier: Verifier,
-}
-
 impl<'a> Authenticator<'a> {
     pub fn new(cx: &'a Cx<'_>) -> Result<Self, Failure> {
         check_users_are_known(cx)?;
@@ -387,35 +380,16 @@ impl<'a> Authenticator<'a> {
 
     fn begin_plain(&self, message: &[u8]) -> Result<Progress, Failure> {
         let Plain { user, password } = Plain::parse(message).map_err(Failure::wrong)?;
-        let mechanism = plain_mechanism(&self.security.cluster_secret, self.access, self.now, user);
-        let candidates = self.candidates(mechanism, user);
-        let credentials = candidates.iter().filter_map(|candidate| candidate.id).collect();
-        let verifiers = candidates.into_iter().map(|candidate| candidate.verifier).collect();
-        let check = PasswordCheck { password: password.to_vec().into(), mechanism, verifiers };
+        let secret = &self.security.cluster_secret;
+        let (check, credentials) = password_check(secret, self.access, self.now, user, password);
         Ok(Progress::Verify(
             Stage::VerifyingPassword { user: user.into(), credentials },
             Credential::Password(check),
         ))
     }
 
-    /// Returns the verifiers to check the user's password against, starting with the current verifier. The list is
-    /// never empty.
     fn candidates(&self, mechanism: scram::Mechanism, user: &str) -> Vec<Candidate> {
-        // Compute the decoy for a known user too, so that known and unknown users take the same time.
-        let secret = &self.security.cluster_secret;
-        let stand_in = false_verifier(secret, self.access, self.now, mechanism, user);
-        let credentials = self.access.credentials(user).into_iter();
-        let mut candidates: Vec<_> = credentials
-            .flat_map(|credentials| credentials.accepted(mechanism, self.now))
-            .map(|credential| Candidate {
-                id: Some(credential.id),
-                verifier: credential.verifier.clone(),
-            })
-            .collect();
-        if candidates.is_empty() {
-            candidates.push(Candidate { id: None, verifier: stand_in });
-        }
-        candidates
+        candidates(&self.security.cluster_secret, self.access, self.now, mechanism, user)
     }
 
     /// Builds the failure for a wrong password. Includes the user name only if the user exists, because an unknown name

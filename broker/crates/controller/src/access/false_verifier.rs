@@ -6,10 +6,11 @@
 
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Wall;
+use corelog_base::io::verify::PasswordCheck;
 use corelog_protocol::scram::{ITERATIONS_MIN, Mechanism, SALT_BYTES, Verifier};
 use corelog_protocol::secret::Secret;
 
-use super::{AccessTable, Credentials};
+use super::{AccessTable, CredentialId, Credentials};
 
 /// At most this many users can serve as models. The limit bounds the work that an unauthenticated client can cause.
 const MODELS_MAX: usize = 1_024;
@@ -21,9 +22,50 @@ const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 /// many digits from its model's salt.
 const COPIED_DIGITS: usize = 2;
 
+/// A verifier that a login is checked against.
+pub struct Candidate {
+    /// The id of the verifier's credential. `None` for a decoy verifier.
+    pub id: Option<CredentialId>,
+    pub verifier: Verifier,
+}
+
+/// Returns the verifiers to check the user's password against, starting with the current one. The list is never empty.
+pub fn candidates(
+    secret: &Secret,
+    access: &AccessTable,
+    now: Wall,
+    mechanism: Mechanism,
+    user: &str,
+) -> Vec<Candidate> {
+    // Compute the decoy for a known user too, so that known and unknown users take the same time.
+    let decoy = false_verifier(secret, access, now, mechanism, user);
+    let accepted = access.credentials(user).into_iter().flat_map(|it| it.accepted(mechanism, now));
+    let mut candidates: Vec<_> =
+        accepted.map(|it| Candidate { id: Some(it.id), verifier: it.verifier.clone() }).collect();
+    if candidates.is_empty() {
+        candidates.push(Candidate { id: None, verifier: decoy });
+    }
+    candidates
+}
+
+/// Prepares the check of a plaintext password. Also returns the credential id of each of its verifiers but a decoy.
+pub fn password_check(
+    secret: &Secret,
+    access: &AccessTable,
+    now: Wall,
+    user: &str,
+    password: &[u8],
+) -> (PasswordCheck, Vec<CredentialId>) {
+    let mechanism = plain_mechanism(secret, access, now, user);
+    let candidates = candidates(secret, access, now, mechanism, user);
+    let credentials = candidates.iter().filter_map(|candidate| candidate.id).collect();
+    let verifiers = candidates.into_iter().map(|candidate| candidate.verifier).collect();
+    (PasswordCheck { password: password.to_vec().into(), mechanism, verifiers }, credentials)
+}
+
 /// Returns the decoy verifier for a name. Like a real verifier, the decoy is the same on all brokers and after a
 /// restart.
-pub fn false_verifier(
+fn false_verifier(
     secret: &Secret,
     access: &AccessTable,
     now: Wall,
@@ -51,7 +93,7 @@ pub fn false_verifier(
 
 /// The mechanism whose verifier checks a PLAIN password, since Kafka's tools can give a user only one. The mechanisms
 /// differ in their cost, so an unknown user gets that of its model.
-pub fn plain_mechanism(secret: &Secret, access: &AccessTable, now: Wall, user: &str) -> Mechanism {
+fn plain_mechanism(secret: &Secret, access: &AccessTable, now: Wall, user: &str) -> Mechanism {
     let first_of = |credentials: &Credentials| {
         Mechanism::ALL
             .into_iter()

@@ -24,7 +24,7 @@ pub use credentials::{Credential, CredentialId, Credentials};
 pub use decision::Decision;
 pub use edit::AccessError;
 pub(crate) use edit::encoded_bytes;
-pub use false_verifier::{false_verifier, plain_mechanism};
+pub use false_verifier::{Candidate, candidates, password_check};
 use index::RuleIndex;
 pub use naming::CertificateNaming;
 use rpds::RedBlackTreeMapSync;

@@ -30,8 +30,9 @@ const NODE_ENDPOINTS_FROM: i16 = 10;
 /// spare capacity.
 const REQUEST_BYTES: usize = 512;
 const TOPIC_BYTES: usize = 2 * size_of::<OpenTopic>() + PARTITION_BYTES;
+/// Includes the answer of a refused batch.
 const PARTITION_BYTES: usize =
-    2 * (size_of::<ProduceResponsePartition>() + size_of::<OpenPartition>());
+    2 * size_of::<OpenPartition>() + size_of::<ProduceResponsePartition>();
 /// A topic's partition count is not trusted beyond this, because its partitions may never arrive.
 const PARTITIONS_RESERVED_MAX: usize = 16;
 const RECORD_ERROR_BYTES: usize = size_of::<ProduceResponseBatchIndexAndErrorMessage>();
@@ -398,5 +399,48 @@ impl From<Refusal> for BatchRefusal {
             _ => None,
         };
         Self { leader, ..Self::new(error, refusal.message) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::message::{Api, ProduceResponse, ProduceResponseTopic, encode_response};
+
+    #[test]
+    fn response_equals_the_declared_encoding_in_every_version() {
+        for version in ProduceRequest::VERSIONS {
+            let header =
+                RequestHeader { key: 0, version, correlation: 7, client_id: String::new() };
+            let mut open = OpenProduce::new(&header, -1, 0, ListenerName::default());
+            let name = match version {
+                ..=12 => TopicName::Name(SmallVec::from_slice(b"t")),
+                _ => TopicName::Id(Default::default()),
+            };
+            open.add_topic(name, 1);
+            open.add_refused(3, KafkaError::INVALID_RECORD);
+            open.node_endpoints.push(NodeEndpoint { node_id: 2, ..Default::default() });
+
+            let partition_responses = vec![ProduceResponsePartition {
+                index: 3,
+                error_code: KafkaError::INVALID_RECORD,
+                base_offset: -1,
+                ..Default::default()
+            }];
+            let topic = ProduceResponseTopic {
+                name: "t".into(),
+                partition_responses,
+                ..Default::default()
+            };
+            let node_endpoints = open.node_endpoints.clone();
+            let declared =
+                ProduceResponse { responses: vec![topic], throttle_time_ms: 5, node_endpoints };
+
+            let Finished::Response(written) = open.finish(5) else { panic!("acks is -1") };
+            assert_eq!(
+                written.bytes,
+                encode_response::<ProduceRequest>(&declared, version, 7).bytes
+            );
+        }
     }
 }
