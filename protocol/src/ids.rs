@@ -134,13 +134,14 @@ impl ProducerId {
     }
 
     /// Returns a new id for a native producer. It flags its retries, so a full producer table may evict it at any time.
-    /// Kafka's producers need their entry to recognize a retry.
+    /// Kafka's idempotent producers need their entry to recognize a retry.
     #[must_use]
     pub const fn draw_evictable(now: Wall, random: u64) -> Self {
         Self(Self::draw(now, random).0 | Self::EVICTABLE)
     }
 
-    /// Returns a new id for a native producer with a transactional id.
+    /// Returns a new id for a transactional producer. It retries only within its transaction, so a full table may evict
+    /// it in between. Otherwise a job that takes a new id for each transaction, as Flink does, would fill the table.
     #[must_use]
     pub const fn draw_transactional(now: Wall, random: u64) -> Self {
         Self(Self::draw_evictable(now, random).0 | Self::TRANSACTIONAL)

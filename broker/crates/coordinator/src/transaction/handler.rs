@@ -81,12 +81,8 @@ impl Id {
 }
 
 /// Generates a producer id whose low bits identify the transactional id's coordinator partition.
-///
-/// A Kafka producer may use one epoch for many transactions. Only its entries in the lanes' producer tables then keep a
-/// late copy of a batch out of the next transaction, so they must not be evictable.
-pub fn new_producer(cx: &mut Context<'_>, name: &str, is_native: bool) -> ProducerEpoch {
-    let draw = if is_native { ProducerId::draw_transactional } else { ProducerId::draw };
-    let drawn = draw(cx.now.wall, cx.random.next_u64()).0;
+pub fn new_producer(cx: &mut Context<'_>, name: &str) -> ProducerEpoch {
+    let drawn = ProducerId::draw_transactional(cx.now.wall, cx.random.next_u64()).0;
     let id = drawn - drawn % u64::from(TRANSACTION_HOMES) + u64::from(transaction_home(name));
     ProducerEpoch { id: ProducerId(id), epoch: 0 }
 }
@@ -341,7 +337,7 @@ impl IdHandler<'_, '_> {
         let producer = self.id.state.producer;
         match producer.epoch < self.cx.epoch_max {
             true => ProducerEpoch { epoch: producer.epoch + 1, ..producer },
-            false => new_producer(self.cx, self.name, producer.id.is_evictable(producer.epoch)),
+            false => new_producer(self.cx, self.name),
         }
     }
 }

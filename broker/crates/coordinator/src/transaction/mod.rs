@@ -214,7 +214,7 @@ impl Coordinator {
         if !self.has_room_for(cx.stored, name, sender) {
             return Err(NO_ROOM);
         }
-        let producer = handler::new_producer(cx, name, connected_at.is_none());
+        let producer = handler::new_producer(cx, name);
         // If a transactional id has expired, its producer names the old producer id and epoch here. Remember them so
         // that a retry of this request is recognized, unless that producer id belongs to another transactional id.
         let previous = current.filter(|current| !self.by_producer.contains_key(&current.id));

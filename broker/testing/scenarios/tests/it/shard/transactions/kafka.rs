@@ -5,12 +5,11 @@ use corelog_base::io::time::Nanos;
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, Api, ApiVersionsRequest, EndTxnRequest,
-    FetchRequest, FindCoordinatorRequest, InitProducerIdRequest, ListOffsetsRequest,
-    ListOffsetsRequestPartition, ListOffsetsRequestTopic, NamedPartitions, OffsetFetchRequest,
-    TransactionTopic, TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition,
-    TxnOffsetCommitRequestTopic,
+    FetchRequest, ListOffsetsRequest, ListOffsetsRequestPartition, ListOffsetsRequestTopic,
+    NamedPartitions, OffsetFetchRequest, TransactionTopic, TxnOffsetCommitRequest,
+    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
-use corelog_protocol::ids::{PartitionId, ProducerId};
+use corelog_protocol::ids::PartitionId;
 use corelog_sim::kafka::batches_of;
 use corelog_sim::scene::{kafka_fetch, kafka_produce};
 
@@ -400,28 +399,4 @@ fn new_leader_reports_a_gap_as_soon_as_the_producer_repeats_the_batch_behind_it(
 
     // This producer has written to a former topic of the same name.
     assert_eq!([500, 500].map(|sequence| send(8, sequence)), [try_again, stored]);
-}
-
-/// `batch_rules` shows that a full table spares such an id.
-#[test]
-fn id_of_a_kafka_producer_is_not_evictable_but_that_of_a_native_one_is() {
-    let mut world = crate::shard::world::World::new(1);
-    let client = world.connect_kafka(0);
-    let find = FindCoordinatorRequest { key: "shop".into(), key_type: 1, ..Default::default() };
-    world.kafka_ask(client, 1, 1, &find);
-    world.pass(Nanos::from_secs(1));
-    world.kafka_take::<FindCoordinatorRequest>(client, 1).unwrap();
-
-    let transactional_id = Some("shop".into());
-    let request = InitProducerIdRequest {
-        transactional_id,
-        transaction_timeout_ms: 9_000,
-        ..Default::default()
-    };
-    world.kafka_ask(client, V1, 1, &request);
-    world.pass(Nanos::from_secs(1));
-    let (_, response) = world.kafka_take::<InitProducerIdRequest>(client, V1).unwrap();
-    assert_eq!(response.error_code, KafkaError::NONE);
-    assert!(!ProducerId(response.producer_id.cast_unsigned()).is_evictable(0));
-    assert!(Scene::new().producer().id.is_evictable(7));
 }
