@@ -64,17 +64,25 @@ pub struct PacedFile {
     pub is_dsync: bool,
     /// Whether the latest write was a bulk write. The fsync that follows is then part of the bulk load too.
     is_bulk: Cell<bool>,
+    /// Whether the budget for reads was enforced when the latest read was admitted.
+    is_read_paced: Cell<bool>,
     /// The size of that bulk write's parts, if it was admitted while its budget was enforced.
     part_bytes: Cell<Option<usize>>,
 }
 
 impl PacedFile {
+    /// The most bytes of a read that the device may get at once, if there is a limit.
+    pub fn read_bytes_max(&self) -> Option<usize> {
+        self.is_read_paced.get().then_some(BUDGET_BYTES as usize)
+    }
+
     pub fn new(path: &DiskPath, is_dsync: bool) -> Self {
         Self {
             directory: path.directory,
             is_journal: is_in_journal_folder(path),
             is_dsync,
             is_bulk: Cell::new(false),
+            is_read_paced: Cell::new(false),
             part_bytes: Cell::new(None),
         }
     }
@@ -168,6 +176,7 @@ impl Pacing {
         let Some(queues) = self.0.get_mut(&paced.directory) else { return Some(request) };
         match request {
             DiskRequest::Read { file, len, .. } => {
+                paced.is_read_paced.set(queues.reads.is_enforced(now));
                 queues.reads.hold(
                     file,
                     Charge { op, bytes: len.max(READ_BYTES_MIN).into() },

@@ -193,10 +193,11 @@ async fn write(core: &Core, file: FileId, position: u64, slot: Slot, len: usize)
 
 async fn read(core: &Core, file: FileId, position: u64, slot: Slot, len: usize) -> Outcome {
     assert_aligned(position, len);
-    let (_open, direct) = file_of(core, file).await?;
-    for done in (0..len).step_by(IO_BYTES_MAX) {
+    let (open, direct) = file_of(core, file).await?;
+    let part_bytes = open.paced.read_bytes_max().unwrap_or(IO_BYTES_MAX);
+    for done in (0..len).step_by(part_bytes) {
         let block = core.with(|inner| inner.memory.take_block(slot));
-        let range = done..len.min(done + IO_BYTES_MAX);
+        let range = done..len.min(done + part_bytes);
         let (block, result) = direct.read_at(block, range, position + done as u64).await;
         core.with(|inner| inner.memory.put_block(slot, block));
         result?;

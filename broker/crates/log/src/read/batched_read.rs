@@ -4,7 +4,7 @@
 //! load the missing index pages ─ plan ─ read the blocks, and filter them ─ reply
 //! ```
 //!
-//! The caller requests an offset range for each partition, and the batch filter copies the matching batches out of the
+//! The caller requests an offset range for each partition, and the batch filter takes the matching batches from the
 //! blocks. They go either to a single reader or to a load, which stores them in the read-ahead cache for later fetches.
 
 use std::collections::VecDeque;
@@ -215,7 +215,7 @@ impl BatchedRead {
 
     /// Finishes the page loading stage. If a requested range's page is damaged, the range has no index entries, so no
     /// batches are read for it.
-    fn plan(&mut self, cx: &mut ReadContext<'_, '_>) {
+    fn plan(&mut self, cx: &mut ReadContext<'_, '_>, expected_batch_bytes: u32) {
         let Stage::Loading { pages, .. } = &self.stage else { return };
         let ReadableSegment { sequence, nonce, end_position, .. } = self.segment;
         let index_entries_of = |(want, page): (&Want, &Option<Piece>)| match page {
@@ -240,7 +240,14 @@ impl BatchedRead {
             self.wants.iter_mut().for_each(|want| want.bytes_max = bytes_max);
         }
         let stop = plan.stop;
-        let filter = BatchFilter::new(cx.common.config.lane, nonce, &self.wants, plan, bytes_max);
+        let filter = BatchFilter::new(
+            cx.common.config.lane,
+            nonce,
+            &self.wants,
+            plan,
+            bytes_max,
+            expected_batch_bytes,
+        );
         self.stage = Stage::Filtering(Box::new(filter), stop);
     }
 
@@ -285,8 +292,12 @@ impl BatchedRead {
             && let Some(blocks) = self.unsubmitted.pop_front()
         {
             let position = blocks.start;
-            let end = match self.stage {
+            let end = match &self.stage {
                 Stage::Loading { .. } | Stage::Extent { .. } => blocks.end,
+                // A batch that spans two parts has to be copied.
+                Stage::Filtering(filter, _) if filter.shares_buffers() => {
+                    blocks.end.min(position + READ_BYTES_MAX)
+                }
                 Stage::Filtering(..) => blocks.end.min(position + PIECE_BYTES),
             };
             if end < blocks.end {
@@ -389,7 +400,7 @@ impl Reads {
         // This stage has nothing left to read. If it was loading index pages, `plan` now lists the blocks that hold the
         // batches. In the other stages `plan` does nothing.
         if batched.requests.is_empty() && batched.unsubmitted.is_empty() {
-            batched.plan(cx);
+            batched.plan(cx, self.latest_batch_bytes);
         }
         if is_wanted && batched.receiver != Receiver::Canceled {
             batched.submit_requests(cx, REQUESTS_MAX.div_ceil(self.batched_reads.len() + 1));
@@ -410,6 +421,7 @@ impl Reads {
             }
         };
 
+        self.latest_batch_bytes = filter.batch_bytes().unwrap_or(self.latest_batch_bytes);
         let (found, output) = filter.finish();
         match batched.receiver {
             Receiver::Reader => self.answer_reader(

@@ -1,5 +1,6 @@
 //! The batch filter extracts the wanted batches from the blocks that a [`Plan`] lists. The blocks arrive in file order.
-//! The batches are copied, so that a reply does not pin other partitions' bytes.
+//! If nearly all their bytes are wanted, large batches stay in the read buffers. Otherwise they are copied, so that a reply
+//! does not pin other partitions' bytes.
 //!
 //! The filter never diagnoses damage. It stops at the first byte that disagrees with the index, and keeps the batches
 //! it has verified. If that leaves a partition without batches, the partition is read by the cursor, which needs no
@@ -42,6 +43,9 @@ pub struct BatchFilter {
     open_count: usize,
     bytes: u32,
     bytes_max: u32,
+    batch_count: u32,
+    /// Whether batches stay in the read buffers.
+    shares_buffers: bool,
     output: Output,
 }
 
@@ -63,12 +67,14 @@ pub struct Batches {
     unplaced_bytes: usize,
 }
 
-/// The buffer slots into which batches are copied. This struct holds one reference to each slot.
+/// The buffer slots that hold the batches. This struct holds one reference to each slot.
 #[derive(Debug, Default)]
 pub struct Output {
     slots: Vec<Slot>,
     slot_bytes: usize,
-    /// Unused end of the last slot.
+    /// The latest read buffer among the slots.
+    shared: Option<Slot>,
+    /// Unused end of the latest slot for copies.
     free: Option<Piece>,
     /// How many more bytes are expected. This number determines the size of the next slot.
     expected_bytes: usize,
@@ -95,13 +101,24 @@ pub enum Halt {
 }
 
 impl BatchFilter {
-    /// Creates a filter for a plan. `wants` holds the plan's requested ranges, sorted by partition.
-    pub fn new(lane: LaneId, nonce: u64, wants: &[Want], plan: Plan, bytes_max: u32) -> Self {
+    /// Creates a filter for a plan. `wants` holds the plan's requested ranges, sorted by partition. The index
+    /// does not know the size of the batches, so `expected_batch_bytes` is a guess.
+    pub fn new(
+        lane: LaneId,
+        nonce: u64,
+        wants: &[Want],
+        plan: Plan,
+        bytes_max: u32,
+        expected_batch_bytes: u32,
+    ) -> Self {
+        let shares_buffers = expected_batch_bytes as usize >= BLOCK_BYTES && plan.is_dense();
+        let copied =
+            |bytes: u64, max: u32| if shares_buffers { 0 } else { bytes.min(max.into()) as usize };
         let mut found = Vec::new();
         for ((want, end), planned_bytes) in wants.iter().zip(plan.ends).zip(plan.bytes_by_want) {
             let Some(end) = end else { continue };
             let want = Want { offsets: want.offsets.start..end, ..*want };
-            let unplaced_bytes = planned_bytes.min(want.bytes_max.min(bytes_max).into()) as usize;
+            let unplaced_bytes = copied(planned_bytes, want.bytes_max.min(bytes_max));
             found.push(Batches {
                 want,
                 pieces: Vec::new(),
@@ -112,7 +129,7 @@ impl BatchFilter {
             });
         }
 
-        let expected_bytes = plan.wanted_bytes.min(bytes_max.into()) as usize;
+        let expected_bytes = copied(plan.wanted_bytes, bytes_max);
         Self {
             lane,
             nonce,
@@ -124,8 +141,19 @@ impl BatchFilter {
             found,
             bytes: 0,
             bytes_max,
+            batch_count: 0,
+            shares_buffers,
             output: Output { expected_bytes, ..Output::default() },
         }
+    }
+
+    pub fn shares_buffers(&self) -> bool {
+        self.shares_buffers
+    }
+
+    /// The average size of the batches found, if there are any.
+    pub fn batch_bytes(&self) -> Option<u32> {
+        self.bytes.checked_div(self.batch_count)
     }
 
     /// Processes the next blocks of the plan.
@@ -191,6 +219,9 @@ impl BatchFilter {
             if let [only] = &mut self.found[..] {
                 only.positions.push(BatchPosition::new(&header, position));
             }
+            if let Some(entry) = self.share(memory, part, position, header.entry_bytes()) {
+                return self.accept(memory, at, &header, entry);
+            }
             let target = self.found[at].place(memory, &mut self.output, header.entry_bytes());
             memory.bytes_mut(target.slot)[target.range()][..ENTRY_HEADER_BYTES]
                 .copy_from_slice(&bytes);
@@ -229,7 +260,32 @@ impl BatchFilter {
         if overflows(self.bytes, self.bytes_max) { Err(Halt::Full) } else { Ok(Some(at)) }
     }
 
-    /// Copies the current batch's bytes from this part, and verifies the batch once it is complete.
+    /// Returns an entry as a piece of its read buffer, unless the entry has to be copied.
+    fn share(
+        &mut self,
+        memory: &mut dyn Memory,
+        part: FilePart,
+        position: u64,
+        bytes: usize,
+    ) -> Option<Piece> {
+        let start = position.checked_sub(part.position)?;
+        if !self.shares_buffers || start + bytes as u64 > part.bytes {
+            return None;
+        }
+
+        if self.output.shared != Some(part.slot) {
+            // The plan only estimates what is wanted, so check that the earlier buffers were worth keeping.
+            if self.output.slot_bytes > 2 * self.bytes as usize {
+                return None;
+            }
+            memory.retain(part.slot);
+            self.output.add(memory, part.slot);
+            self.output.shared = Some(part.slot);
+        }
+        Some(Piece::new(part.slot, start as usize, bytes))
+    }
+
+    /// Copies the current batch's bytes from this part, and accepts the batch once it is complete.
     fn continue_copy(&mut self, memory: &mut dyn Memory, part: FilePart) -> Result<(), Halt> {
         let (Some(copy), Some(run)) = (&mut self.copy, self.runs.front()) else { return Ok(()) };
         let missing_bytes = copy.target.len as usize - copy.copied_bytes;
@@ -246,19 +302,32 @@ impl BatchFilter {
             return Err(Halt::NeedsNextPart);
         }
 
+        let BatchCopy { header, at, target, .. } = *copy;
+        self.copy = None;
+        self.accept(memory, at, &header, target)
+    }
+
+    /// Verifies an entry, and adds it to the batches at this index of `found`.
+    fn accept(
+        &mut self,
+        memory: &mut dyn Memory,
+        at: usize,
+        header: &EntryHeader,
+        entry: Piece,
+    ) -> Result<(), Halt> {
         // No checksum covers the padding, and readers expect zeros there.
         let (body, padding) =
-            entry[ENTRY_HEADER_BYTES..].split_at_mut(copy.header.body_len as usize);
-        copy.header.check_body(body).map_err(|_| Halt::Ended)?;
+            memory.piece_mut(entry)[ENTRY_HEADER_BYTES..].split_at_mut(header.body_len as usize);
+        header.check_body(body).map_err(|_| Halt::Ended)?;
         padding.fill(0);
 
-        let batches = &mut self.found[copy.at];
-        push_joined(&mut batches.pieces, copy.target);
-        batches.bytes += copy.target.len;
-        batches.want.offsets.start = copy.header.next_offset();
+        let batches = &mut self.found[at];
+        push_joined(&mut batches.pieces, entry);
+        batches.bytes += entry.len;
+        batches.want.offsets.start = header.next_offset();
         self.open_count -= usize::from(batches.want.offsets.is_empty());
-        self.bytes += copy.target.len;
-        self.copy = None;
+        self.bytes += entry.len;
+        self.batch_count += 1;
         Ok(())
     }
 
@@ -274,12 +343,16 @@ impl Output {
         self.slot_bytes
     }
 
+    fn add(&mut self, memory: &dyn Memory, slot: Slot) {
+        self.slots.push(slot);
+        self.slot_bytes += memory.capacity(slot);
+    }
+
     /// Allocates a contiguous piece of at least `bytes`, and up to `wished_bytes` if the slot has space.
     fn take(&mut self, memory: &mut dyn Memory, bytes: usize, wished_bytes: usize) -> Piece {
         let free = self.free.filter(|free| free.len as usize >= bytes).unwrap_or_else(|| {
             let slot = memory.allocate(self.expected_bytes.min(READ_BYTES_MAX as usize).max(bytes));
-            self.slots.push(slot);
-            self.slot_bytes += memory.capacity(slot);
+            self.add(memory, slot);
             Piece::new(slot, 0, memory.capacity(slot))
         });
 

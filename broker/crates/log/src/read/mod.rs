@@ -74,7 +74,7 @@ use crate::write::writer::Writer;
 
 /// Maximum number of reads per log that may wait for the disk at the same time.
 const READS_MAX: usize = 64;
-/// Bytes that are read and verified in one step, unless a single entry is larger. Computing their CRC takes 25 µs.
+/// Bytes that are read, copied and verified in one step, unless a single entry is larger. Computing their CRC takes 25 µs.
 const PIECE_BYTES: u64 = 256 << 10;
 /// Number of read end positions to remember, one for each follower that is far behind.
 const READ_ENDS_MAX: usize = 4;
@@ -216,6 +216,8 @@ pub struct Reads {
     read_ahead: ReadAheadCache,
     /// The positions of the batches that the latest batched read delivered to a reader, sorted by offset.
     latest_positions: Vec<BatchPosition>,
+    /// The average size of the batches that the latest batched read found.
+    latest_batch_bytes: u32,
 }
 
 impl Reads {

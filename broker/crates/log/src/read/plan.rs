@@ -26,6 +26,8 @@ use crate::format::pages::IndexEntries;
 
 /// A plan takes no more index entries once it covers this many bytes of the file. This bounds the duration of one read.
 const FILE_BYTES_MAX: u64 = 16 << 20;
+/// The least average length of a dense plan's reads. Shorter ones would leave much of their buffers unused.
+const DENSE_BYTES_MIN: u64 = 128 << 10;
 /// Distance from a full partition's next batch to the barrier. Partitions that are further ahead keep reading, so that
 /// one lagging partition does not stall a whole fetch.
 pub const TOGETHER_BYTES: u64 = 32 << 20;
@@ -233,5 +235,13 @@ impl Plan {
             }
         }
         merged
+    }
+
+    /// Whether the plan reads long stretches of the file, and wants nearly all of their bytes.
+    pub fn is_dense(&self) -> bool {
+        let blocks = self.blocks();
+        let file_bytes: u64 = blocks.iter().map(|range| range.end - range.start).sum();
+        8 * self.wanted_bytes >= 7 * file_bytes
+            && file_bytes >= blocks.len() as u64 * DENSE_BYTES_MIN
     }
 }

@@ -49,6 +49,39 @@ fn scattered(config: LogConfig, partitions: u32, batches: u32, len: usize) -> Ri
     rig
 }
 
+/// A copy joins a partition's batches into one piece. In a read buffer, the headers of their write groups separate them.
+#[test]
+fn large_batches_stay_in_the_read_buffer_unless_it_has_others_too() {
+    for (len, partitions, is_copied) in
+        [(20_000, &[P][..], false), (20_000, &[P, Q], true), (3_900, &[P], true)]
+    {
+        let mut rig = Rig::started(uncached(), Disk::new());
+        for &partition in partitions {
+            rig.log.open_partition(partition, Retention::default());
+        }
+        for tag in 0..60 {
+            partitions.iter().for_each(|partition| _ = rig.commit(*partition, &body(tag, len)));
+        }
+        rig.read(P, 30, 1).unwrap();
+
+        let consumer = Consumer::new(P.0..P.0 + 1, 200 << 10);
+        assert!(consumer.load(&mut rig));
+        rig.run();
+        let mut pieces = Vec::new();
+        rig.call(|log, io| {
+            log.read_loaded(io, ColdSource::Disk, P, Offset(0), 100 << 10, &mut pieces)
+        });
+        let is_joined = pieces[0].len as usize > 2 * len;
+        assert_eq!(is_joined, is_copied, "{len} bytes in {partitions:?}");
+
+        let entries = rig.memory.take_pieces(pieces);
+        for (tag, entry) in (0..).zip(Entries::new(&entries)) {
+            let (header, stored) = entry.unwrap();
+            assert_eq!((header.base_offset, stored), (Offset(tag.into()), &body(tag, len)[..]));
+        }
+    }
+}
+
 /// Fetches as a shard does, and checks each batch.
 struct Consumer {
     partitions: Vec<ColdPartition>,
