@@ -118,40 +118,32 @@ impl ProducerId {
     /// The maximum producer id.
     pub const MAX: Self = Self(i64::MAX as u64);
 
-    const RANDOM_BITS: u32 = 37;
-    const EVICTABLE: u64 = 2 << Self::RANDOM_BITS;
-    const TRANSACTIONAL: u64 = 1 << Self::RANDOM_BITS;
+    const RANDOM_BITS: u32 = 38;
+    const EVICTABLE: u64 = 1 << Self::RANDOM_BITS;
 
-    /// Returns a new id: 24 bits of the time, in units of 64 ms, two zero bits, and 37 bits of `random`.
+    /// Returns a new id: 24 bits of the time, in units of 64 ms, a zero bit, and 38 bits of `random`.
     ///
     /// When a broker evicts producers, it remembers their ids only as a few ranges. A purely random id could fall into
     /// one of those ranges, and a retry of the new producer's first batch would then be mistaken for a retry from an
     /// evicted producer. The time bits keep a new id out of the ranges.
     #[must_use]
     pub const fn draw(now: Wall, random: u64) -> Self {
-        let time = (now.0 as u64 / 64) << (Self::RANDOM_BITS + 2);
+        let time = (now.0 as u64 / 64) << (Self::RANDOM_BITS + 1);
         Self((time | random >> (u64::BITS - Self::RANDOM_BITS)) & Self::MAX.0)
     }
 
-    /// Returns a new id for a native producer. It flags its retries, so a full producer table may evict it at any time.
-    /// Kafka's idempotent producers need their entry to recognize a retry.
+    /// Returns a new id that a full producer table may evict whenever it has no open transaction. That is safe for a
+    /// native producer, which flags its retries, and for a transactional one, which retries only within its transaction.
+    /// Kafka's other producers need their entry to recognize a retry.
     #[must_use]
     pub const fn draw_evictable(now: Wall, random: u64) -> Self {
         Self(Self::draw(now, random).0 | Self::EVICTABLE)
     }
 
-    /// Returns a new id for a transactional producer. It retries only within its transaction, so a full table may evict
-    /// it in between. Otherwise a job that takes a new id for each transaction, as Flink does, would fill the table.
+    /// Whether the id is from [`Self::draw_evictable`].
     #[must_use]
-    pub const fn draw_transactional(now: Wall, random: u64) -> Self {
-        Self(Self::draw_evictable(now, random).0 | Self::TRANSACTIONAL)
-    }
-
-    /// Whether a full producer table may evict a recent entry of this id, outside of a transaction. An entry with a
-    /// later epoch fences the batches of the earlier ones, unless the coordinator does so.
-    #[must_use]
-    pub const fn is_evictable(self, epoch: u16) -> bool {
-        self.0 & Self::EVICTABLE != 0 && (epoch == 0 || self.0 & Self::TRANSACTIONAL != 0)
+    pub const fn is_evictable(self) -> bool {
+        self.0 & Self::EVICTABLE != 0
     }
 }
 

@@ -82,7 +82,7 @@ impl Id {
 
 /// Generates a producer id whose low bits identify the transactional id's coordinator partition.
 pub fn new_producer(cx: &mut Context<'_>, name: &str) -> ProducerEpoch {
-    let drawn = ProducerId::draw_transactional(cx.now.wall, cx.random.next_u64()).0;
+    let drawn = ProducerId::draw_evictable(cx.now.wall, cx.random.next_u64()).0;
     let id = drawn - drawn % u64::from(TRANSACTION_HOMES) + u64::from(transaction_home(name));
     ProducerEpoch { id: ProducerId(id), epoch: 0 }
 }

@@ -130,7 +130,7 @@ impl Log {
         let time = self.tail.read_clock(now);
         let pairs = || image.producers.pairs().flatten();
         let needed = pairs().filter(|pair| {
-            !pair.producer.is_evictable(pair.epoch)
+            !pair.producer.is_evictable()
                 && time.saturating_sub(pair.latest().append_time) < retry_ms
         });
         if needed.count() > self.producers.counts().remembered_max {

@@ -26,8 +26,8 @@ const ORIGINAL_NOT_READABLE: Refusal = Refusal {
 };
 
 const PRODUCER_TABLE_FULL: Refusal = Refusal {
-    message: "the lane's producer table is full of open transactions, and of Kafka producers and fences from the last \
-              five minutes: retry later, and reuse producers instead of creating new ones; nothing was appended",
+    message: "the lane's producer table is full of Kafka producers that have written in the last five minutes, \
+              or of open transactions: retry later, and reuse producers instead of creating new ones; nothing was appended",
     retry_after_ms: 20 * RETRY_AFTER_MS,
     ..OVERLOADED
 };

@@ -59,8 +59,7 @@ impl Producers {
     pub(crate) fn has_needed_entry(&self, time: i64, retry_ms: i64) -> bool {
         let cutoff = self.clock_at(time).saturating_sub(retry_ms);
         let mut entries = self.by_age.oldest_first().map(|at| &self.slots[at]);
-        entries
-            .any(|entry| entry.time > cutoff && !entry.pair.producer.is_evictable(entry.pair.epoch))
+        entries.any(|entry| entry.time > cutoff && !entry.pair.producer.is_evictable())
     }
 
     /// Evicts from a full table, so that `writer` can add a new producer entry.
@@ -119,8 +118,8 @@ impl Producers {
         transactions: &Transactions,
     ) -> impl Iterator<Item = u32> {
         let is_evictable = move |at: &u32| {
-            let Pair { producer, epoch, .. } = self.slots[*at].pair;
-            producer.is_evictable(epoch) && transactions.get(producer).is_none()
+            let producer = self.slots[*at].pair.producer;
+            producer.is_evictable() && transactions.get(producer).is_none()
         };
         self.by_age.oldest_first_of(owner).take(count + SPARED_MAX).filter(is_evictable).take(count)
     }

@@ -1,9 +1,9 @@
 //! Invariants I37 and I38: fence requests resolve unknown outcomes, and conditional appends have one winner.
 
-use corelog_base::io::time::{Nanos, Wall};
+use corelog_base::io::time::Nanos;
 use corelog_base::limits::WRITE_GROUP_LINGER_NS;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
+use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::produce::{Intent, Produce};
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_sim::cluster::{Cluster, number};
@@ -182,18 +182,4 @@ fn mismatch_is_reported_only_once_the_winner_is_committed() {
     assert!(world.take(clients[1]).is_empty());
     world.release_disk();
     assert_eq!(clients.map(|client| Reply::of(world.take_one(client))), [Stored(0), Fenced(1)]);
-}
-
-#[test]
-fn fence_outlasts_a_flood_of_producers() {
-    // The table holds 39 producers.
-    let (mut world, partition) = single();
-    let mut call = |intent, sequence| call(&mut world, partition, intent, sequence);
-    let id = |number: i64| ProducerId::draw_evictable(Wall(number * 64), 0).0;
-    assert_eq!(call(FENCE, (id(0), 0, 0)), Fenced(0));
-    assert_eq!(call(Intent::Append, (id(0), 1, 0)), Stored(0));
-    for number in 1..100 {
-        assert_eq!(call(Intent::Append, (id(number), 0, 0)), Stored(number as u64));
-    }
-    assert_eq!(call(Intent::Append, (id(0), 0, 0)), Refused(ErrorCode::ProducerFenced));
 }
