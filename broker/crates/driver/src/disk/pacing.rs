@@ -71,11 +71,6 @@ pub struct PacedFile {
 }
 
 impl PacedFile {
-    /// The most bytes of a read that the device may get at once, if there is a limit.
-    pub fn read_bytes_max(&self) -> Option<usize> {
-        self.is_read_paced.get().then_some(BUDGET_BYTES as usize)
-    }
-
     pub fn new(path: &DiskPath, is_dsync: bool) -> Self {
         Self {
             directory: path.directory,
@@ -85,6 +80,11 @@ impl PacedFile {
             is_read_paced: Cell::new(false),
             part_bytes: Cell::new(None),
         }
+    }
+
+    /// The most bytes of a read that the device may get at once, if there is a limit.
+    pub fn read_bytes_max(&self) -> Option<usize> {
+        self.is_read_paced.get().then_some(BUDGET_BYTES as usize)
     }
 
     /// The most that one system call should write to this file now, if the write has to yield to a journal.

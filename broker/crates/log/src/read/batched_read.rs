@@ -12,9 +12,10 @@ use std::ops::Range;
 
 use corelog_base::io::disk::{DiskDone, DiskRequest};
 use corelog_base::io::memory::Piece;
+use corelog_base::limits::BLOCK_BYTES;
 
 use super::cursor::{FilePart, READ_BYTES_MAX};
-use super::filter::{BatchFilter, Batches, Halt, Output};
+use super::filter::{BatchFilter, Batches, Halt, Output, SHARED_BYTES_PER_BYTE_MAX};
 use super::locate::{ReadableSegment, index_entries_in_memory};
 use super::page_cache::{PageCache, blocks_of};
 use super::partition::{PartitionSelection, Question};
@@ -140,7 +141,12 @@ impl BatchedRead {
 
     /// The most memory that the batched read can hold. Only a single batch that is larger than this can exceed it.
     pub fn reserved_bytes(&self) -> usize {
-        (u64::from(self.limits.bytes_max) + self.window_bytes() + self.page_bytes) as usize
+        let buffers_per_byte = match &self.stage {
+            Stage::Filtering(filter, _) if filter.shares_buffers() => SHARED_BYTES_PER_BYTE_MAX,
+            _ => 1,
+        };
+        let output_bytes = u64::from(self.limits.bytes_max) * buffers_per_byte as u64;
+        (output_bytes + self.window_bytes() + self.page_bytes) as usize
     }
 
     pub fn page_bytes(&self) -> usize {
@@ -215,7 +221,7 @@ impl BatchedRead {
 
     /// Finishes the page loading stage. If a requested range's page is damaged, the range has no index entries, so no
     /// batches are read for it.
-    fn plan(&mut self, cx: &mut ReadContext<'_, '_>, expected_batch_bytes: u32) {
+    fn plan(&mut self, cx: &mut ReadContext<'_, '_>, latest_batch_bytes: u32) {
         let Stage::Loading { pages, .. } = &self.stage else { return };
         let ReadableSegment { sequence, nonce, end_position, .. } = self.segment;
         let index_entries_of = |(want, page): (&Want, &Option<Piece>)| match page {
@@ -240,13 +246,16 @@ impl BatchedRead {
             self.wants.iter_mut().for_each(|want| want.bytes_max = bytes_max);
         }
         let stop = plan.stop;
+        // The index does not know the size of the batches. Small ones are cheaper to send from a copy, which joins them.
+        let shares_buffers =
+            self.is_of_load() && latest_batch_bytes as usize >= BLOCK_BYTES && plan.is_dense();
         let filter = BatchFilter::new(
             cx.common.config.lane,
             nonce,
             &self.wants,
             plan,
             bytes_max,
-            expected_batch_bytes,
+            shares_buffers,
         );
         self.stage = Stage::Filtering(Box::new(filter), stop);
     }
@@ -296,7 +305,7 @@ impl BatchedRead {
                 Stage::Loading { .. } | Stage::Extent { .. } => blocks.end,
                 // A batch that spans two parts has to be copied.
                 Stage::Filtering(filter, _) if filter.shares_buffers() => {
-                    blocks.end.min(position + READ_BYTES_MAX)
+                    blocks.end.min(block_start(position + self.window_bytes()))
                 }
                 Stage::Filtering(..) => blocks.end.min(position + PIECE_BYTES),
             };

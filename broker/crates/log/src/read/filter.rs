@@ -22,6 +22,8 @@ use crate::format::{blocks, is_possible};
 /// Buffer space for a partition's batches is reserved in steps of at most this size, until the plan's estimate is
 /// reached.
 const ROOM_STEP_BYTES: usize = 64 << 10;
+/// No further read buffer is kept once the buffers are this many times as large as the batches in them.
+pub const SHARED_BYTES_PER_BYTE_MAX: usize = 2;
 
 const HEADER: u64 = ENTRY_HEADER_BYTES as u64;
 const _: () = assert!(WRITE_GROUP_HEADER_BYTES == ENTRY_HEADER_BYTES);
@@ -101,17 +103,15 @@ pub enum Halt {
 }
 
 impl BatchFilter {
-    /// Creates a filter for a plan. `wants` holds the plan's requested ranges, sorted by partition. The index
-    /// does not know the size of the batches, so `expected_batch_bytes` is a guess.
+    /// Creates a filter for a plan. `wants` holds the plan's requested ranges, sorted by partition.
     pub fn new(
         lane: LaneId,
         nonce: u64,
         wants: &[Want],
         plan: Plan,
         bytes_max: u32,
-        expected_batch_bytes: u32,
+        shares_buffers: bool,
     ) -> Self {
-        let shares_buffers = expected_batch_bytes as usize >= BLOCK_BYTES && plan.is_dense();
         let copied =
             |bytes: u64, max: u32| if shares_buffers { 0 } else { bytes.min(max.into()) as usize };
         let mut found = Vec::new();
@@ -275,7 +275,7 @@ impl BatchFilter {
 
         if self.output.shared != Some(part.slot) {
             // The plan only estimates what is wanted, so check that the earlier buffers were worth keeping.
-            if self.output.slot_bytes > 2 * self.bytes as usize {
+            if self.output.slot_bytes > SHARED_BYTES_PER_BYTE_MAX * self.bytes as usize {
                 return None;
             }
             memory.retain(part.slot);

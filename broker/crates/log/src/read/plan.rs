@@ -237,7 +237,7 @@ impl Plan {
         merged
     }
 
-    /// Whether the plan reads long stretches of the file, and wants nearly all of their bytes.
+    /// Whether the plan reads long stretches of the file, and wants at least seven eighths of their bytes.
     pub fn is_dense(&self) -> bool {
         let blocks = self.blocks();
         let file_bytes: u64 = blocks.iter().map(|range| range.end - range.start).sum();
