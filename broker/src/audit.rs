@@ -1,6 +1,6 @@
 //! The audit log writer: a thread that writes each line as JSON to the broker's log and to the `__audit` topic.
 //!
-//! It writes to the topic as an ordinary producer, using the cluster key. It never waits for the topic, so the lines
+//! It writes to the topic as an ordinary producer, using the cluster key. It never blocks on the topic, so the lines
 //! reach the broker's log even if there is no quorum or the disk is full. `corelog_driver::audit` collects the lines.
 //!
 //! An administrative change waits until the topic has the line of its request, but only while the topic responds.
@@ -110,7 +110,11 @@ fn run(mut store: Store, finish_requests: &Receiver<Sender<()>>) {
         if ends_window {
             window_start = Instant::now();
         }
-        store.flushes_waiting.extend(store.log.take_flushes());
+        for flush in store.log.take_flushes() {
+            // The topic may be back, so try it again for this change.
+            store.paused_until = Instant::now();
+            store.flushes_waiting.push(flush);
+        }
         store.add(write_to_log(store.broker, &store.log, ends_window));
         store.advance();
 

@@ -92,9 +92,9 @@ impl AuditResult {
         matches!(self, Self::Denied | Self::Failed | Self::Refused)
     }
 
-    /// Whether the cluster may have changed. Such events are never merged.
+    /// Whether the cluster may have changed, or is about to. Such events are never merged.
     pub fn is_change(self) -> bool {
-        matches!(self, Self::Done | Self::Begun | Self::Unknown)
+        matches!(self, Self::Requested | Self::Done | Self::Begun | Self::Unknown)
     }
 }
 
@@ -158,7 +158,8 @@ impl AuditEvent {
     ) -> Self {
         // Drop large details if nothing has changed, because a client can cause such events at will.
         let ChangeDescription { operation, resource, mut details } = change;
-        if !result.is_change() && details_bytes(&details) > TEXT_BYTES_MAX {
+        let is_unchanged = result.is_rejection() || result == AuditResult::Requested;
+        if is_unchanged && details_bytes(&details) > TEXT_BYTES_MAX {
             details.clear();
         }
         Self { resource, details, ..Self::new(actor, operation, result, reason) }

@@ -65,7 +65,7 @@ pub struct KafkaReads {
 /// A period in which this shard has seen every reset of a Kafka consumer's position in a partition.
 #[derive(Clone, Copy, Debug)]
 pub struct Observation {
-    /// The period ends when the lane's epoch changes, or when the shard's tables overflow once more.
+    /// The period ends when the lane's epoch changes, or when the shard's table of resets overflows.
     pub epoch: Epoch,
     pub overflows: u64,
     /// The time of its first fetch, and the partition's bounds at that time.

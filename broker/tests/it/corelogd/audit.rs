@@ -483,8 +483,10 @@ fn flood_of_denials_and_an_unwritable_topic_stop_no_producer_and_the_lines_add_u
 #[test]
 fn change_is_on_record_although_its_broker_is_killed_right_after_it() {
     let Some(broker) = Secured::start("warn") else { return };
-    broker.stored_lines_until("create user");
-    broker.admin.admin().delete_topic("orders").unwrap();
+    for _ in 0..2 {
+        broker.admin.admin().create_topic("twice", 1).unwrap();
+        broker.admin.admin().delete_topic("twice").unwrap();
+    }
     drop((broker.process, broker.admin));
 
     let process = Process::start(&broker.folder.path().join("corelogd.toml"), |command| command);
@@ -492,8 +494,11 @@ fn change_is_on_record_although_its_broker_is_killed_right_after_it() {
     let admin = Client::builder().profile(&profile).connect().unwrap();
     eventually(PATIENCE, || admin.admin().create_topic_if_missing("marker", 1));
     let lines = Secured { process, admin, ..broker }.stored_lines_until("marker");
-    let deletion = lines.iter().find(|line| line["operation"] == "delete topic").unwrap();
-    assert_eq!([&deletion["principal"], &deletion["result"]], ["User:admin", "requested"]);
+    let is_request =
+        |line: &&Value| line["operation"] == "delete topic" && line["result"] == "requested";
+    let principals: Vec<_> =
+        lines.iter().filter(is_request).map(|line| &line["principal"]).collect();
+    assert_eq!(principals, ["User:admin"; 2]);
 }
 
 /// Every write to `/dev/full` fails with `ENOSPC`.

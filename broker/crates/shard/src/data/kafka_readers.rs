@@ -36,7 +36,9 @@ pub(crate) struct KafkaReaders {
     awaiting_fetch: BTreeMap<(PartitionId, u32), Offset>,
     /// The newest start comes first. An unused slot is 0, from which a consumer has missed nothing.
     starts: BTreeMap<(PartitionId, u32), [Offset; STARTS_MAX]>,
-    /// How often one of the two tables has dropped entries.
+    /// The highest key that `starts` has dropped.
+    forgotten_max: Option<(PartitionId, u32)>,
+    /// How often `awaiting_fetch` was cleared.
     overflows: u64,
     /// The topics to report at the end of the step, each with the highest end of its partitions.
     unreported: BTreeMap<TopicId, Offset>,
@@ -110,8 +112,8 @@ impl KafkaReaders {
     fn add_start(&mut self, reader: (PartitionId, u32), start: Offset) {
         // The lowest partition ids are the most likely to belong to purged topics.
         if self.starts.len() >= READERS_MAX && !self.starts.contains_key(&reader) {
-            self.starts.pop_first();
-            self.overflows += 1;
+            let forgotten = self.starts.pop_first().map(|(reader, _)| reader);
+            self.forgotten_max = self.forgotten_max.max(forgotten);
         }
         let starts = self.starts.entry(reader).or_default();
         if !starts.contains(&start) {
@@ -144,15 +146,17 @@ impl KafkaReaders {
         position: Offset,
         observation: Observation,
     ) -> Option<Offset> {
+        let seen = self.seen_start(reader, position);
+        let may_be_forgotten = seen.is_none() && Some(reader) <= self.forgotten_max;
         // A commit can overtake the first fetch after a reset.
-        if self.awaiting_fetch.get(&reader) == Some(&position) {
+        if may_be_forgotten || self.awaiting_fetch.get(&reader) == Some(&position) {
             return Some(position);
         }
 
-        // A client that has not been seen may have reset its position before the observation began.
-        let seen = self.seen_start(reader, position);
-        let may_have_reset = observation.log_start > seen.unwrap_or_default();
-        if may_have_reset { Some(position.min(observation.high_watermark)) } else { seen }
+        // A client that has not been seen may have reset its position before the observation began. That was at most to
+        // the end that the partition had then.
+        let is_unseen = observation.log_start > seen.unwrap_or_default();
+        if is_unseen { Some(position.min(observation.high_watermark)) } else { seen }
     }
 
     fn seen_start(&self, reader: (PartitionId, u32), position: Offset) -> Option<Offset> {
