@@ -197,6 +197,7 @@ impl Rig {
                     self.events.push_back(Event::Disk { op, done });
                 }
                 Effect::Receive { target, .. } => self.target = target,
+                Effect::FlushAudit => self.events.push_back(Event::AuditFlushed),
                 Effect::Turn => self.wants_turn = true,
                 Effect::Ready => self.is_ready = true,
                 _ => {}
